@@ -227,12 +227,23 @@ impl Client {
     }
 
     /// Refuses a request whose tenant differs from the token's.
-    pub(crate) fn check_tenant(&self, tenant: &str) -> Result<(), Failure> {
+    pub(super) fn check_tenant(&self, tenant: &str) -> Result<(), Failure> {
         if tenant == self.principal.tenant.as_str() {
             return Ok(());
         }
         let message = "the request's tenant differs from the token's";
         Err(Failure::new(Code::Forbidden, message))
+    }
+
+    /// Encodes the names of a stream or cache within this client's tenant.
+    pub(crate) fn names(
+        &self,
+        tenant: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Names, Failure> {
+        self.check_tenant(tenant)?;
+        Names::new(tenant, namespace, name).map_err(|error| bad_name(&error))
     }
 
     /// Parses a stream name within this client's tenant.

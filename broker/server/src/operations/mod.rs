@@ -2,17 +2,19 @@
 
 pub(crate) mod batches;
 pub(crate) mod cache;
+pub(crate) mod caller;
 pub(crate) mod catalogue;
 pub(crate) mod client;
 pub(crate) mod commit;
 pub(crate) mod fair_queue;
+pub(crate) mod families;
 pub(crate) mod forward;
 pub(crate) mod groups;
 pub(crate) mod history;
 pub(crate) mod inspect;
 pub(crate) mod kafka;
 pub(crate) mod manage;
-pub(crate) mod permissions;
+mod permissions;
 pub(crate) mod publish;
 pub(crate) mod quotas;
 pub(crate) mod read;

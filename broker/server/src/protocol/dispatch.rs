@@ -6,12 +6,13 @@ use felix_wire::extension::{Extension, Request};
 use felix_wire::frame::Incoming;
 use felix_wire::session::{ClientFrame, Session};
 
-use super::extensions::calls::Caller;
-use super::extensions::families::Family;
-use super::extensions::groups::{self, members};
-use super::extensions::{caches, commits, kafka_groups, raw, reauth, transactions};
+use super::extensions::calls::StreamCaller;
+use super::extensions::families::{Family, Turn};
+use super::extensions::{caches, commits, members, raw, reauth};
 use super::stream::StreamState;
 use super::{publish, published};
+use crate::operations::caller::Caller as _;
+use crate::operations::{groups, kafka, transactions};
 
 /// Why [`handle_frames`] stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +93,7 @@ async fn handle_frame(
         } => match request {
             Request::PublishRecords(records) => publish::records(state, correlation, records).await,
             Request::Call(call) => {
-                let caller = Caller::new(&state.answers, correlation);
+                let caller = StreamCaller::new(&state.answers, correlation);
                 match state.refusal() {
                     Some(failure) => caller.fail(failure),
                     None => state.calls.push(call, caller),
@@ -135,12 +136,21 @@ pub(crate) async fn submit_calls(state: &StreamState, calls: Vec<Family>) {
         match family {
             Family::Keys(names, run) => run.submit(client, &names).await,
             Family::Caches(turn) => Box::pin(caches::turn(client, turn)).await,
-            Family::Groups(turn) => Box::pin(groups::calls(state, turn)).await,
+            Family::Groups(Turn { names, requests }) => {
+                let connection = state.connection.id;
+                let extensions = state.peer.extensions;
+                let calls = groups::calls::submit(client, connection, extensions, &names, requests);
+                Box::pin(calls).await;
+            }
             Family::Commits(turn) => Box::pin(commits::turn(client, turn)).await,
             Family::Members(turn) => members::turn(state, turn),
-            Family::Transactions(turn) => Box::pin(transactions::turn(client, turn)).await,
+            Family::Transactions(Turn { names, requests }) => {
+                Box::pin(transactions::dispatch::submit(client, &names, requests)).await;
+            }
             Family::Raw(turn) => Box::pin(raw::turn(state, turn)).await,
-            Family::KafkaGroups(turn) => Box::pin(kafka_groups::calls(client, turn)).await,
+            Family::KafkaGroups(Turn { names, requests }) => {
+                Box::pin(kafka::groups::submit(client, &names, requests)).await;
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Turns requests into operations and outcomes into answers.
+//! Turns requests into operations and outcomes into answers. It checks no permission.
 
 mod acks;
 pub(crate) mod answers;
@@ -9,7 +9,6 @@ pub(crate) mod dispatch;
 pub(crate) mod event_stream;
 mod events;
 pub(crate) mod extensions;
-mod group_errors;
 pub(crate) mod link;
 pub(crate) mod login;
 mod principals;

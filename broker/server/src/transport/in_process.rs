@@ -12,10 +12,11 @@ use felix_wire::negotiate::{Features, Offer};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::limits::CALLS_UNANSWERED_MAX;
+use crate::operations::caller::Caller as _;
 use crate::protocol::authenticate;
 use crate::protocol::connection::{ClientConnection, Transport};
 use crate::protocol::dispatch::submit_calls;
-use crate::protocol::extensions::calls::{Caller, Outcome};
+use crate::protocol::extensions::calls::{Outcome, StreamCaller};
 use crate::protocol::extensions::families::Family;
 use crate::protocol::login::LoginEnded;
 use crate::protocol::service::Service;
@@ -125,7 +126,7 @@ impl StreamState {
     /// Groups the calls for submission, or fails them if the login has ended.
     fn gather(&mut self, received: impl Iterator<Item = InProcessCall>) -> Vec<Family> {
         for (call, answer) in received {
-            let caller = Caller::in_process(&self.answers, answer);
+            let caller = StreamCaller::in_process(&self.answers, answer);
             match self.refusal() {
                 Some(failure) => caller.fail(failure),
                 None => self.calls.push(call, caller),

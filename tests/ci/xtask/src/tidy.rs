@@ -15,6 +15,7 @@ pub(crate) fn complaints(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
         crates::unused_versions(tree, workspace),
         layers::imports_point_down(tree),
         layers::protocol_names_no_actor(tree),
+        layers::protocol_checks_no_permission(tree),
         formats::integers_go_through_the_codec(tree),
         formats::listed_files_write_integers(tree),
         sources::heads(tree, workspace),

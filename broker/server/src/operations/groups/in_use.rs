@@ -125,10 +125,6 @@ impl Request for HasMembers {
                     Ok(state.members > 0 && state.streams.iter().any(|it| it.number == number))
                 }
                 Ok(_) => Err(unreadable()),
-                // A cluster without share groups has no share consumers.
-                Err(refused) if refused.failure.code() == Some(Code::FeatureNotEnabled) => {
-                    Ok(false)
-                }
                 Err(refused) => Err(refused.failure),
             }));
         };

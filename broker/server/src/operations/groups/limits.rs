@@ -121,7 +121,7 @@ pub(in crate::operations) async fn receive(
         None => ShareKind::Permits,
     };
     let message = ShareMessage {
-        group: groups::name(&request.group)?,
+        group: groups::name(request.group.as_str())?,
         from: request.from_shard,
         to: request.to_shard,
         kind,

@@ -1,6 +1,9 @@
 //! Admits requests of consumer groups and schedules, and routes them to their shard.
 
+pub(crate) mod calls;
+mod cancel;
 pub(crate) mod coordinators;
+pub(crate) mod errors;
 mod in_use;
 pub(crate) mod limits;
 pub(crate) mod members;
@@ -16,7 +19,7 @@ use felix_engine::groups::{GroupName, GroupReply, GroupRequest, Holder};
 use felix_engine::{AppendRefused, CloseReason};
 use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::requests::{Reply, ScheduleCancel, Text};
+use felix_wire::extension::requests::{Reply, ScheduleCancel};
 use serde::Serialize;
 
 use super::client::Client;
@@ -25,21 +28,16 @@ use super::permissions::check_group;
 use super::shared::BrokerContext;
 use super::submit::{Request, Target, submit};
 use crate::errors::{append_failure, closed};
-use crate::logs::cluster::leadership::Leadership;
 use crate::logs::registry::OpenShard;
 use crate::logs::registry::handle::Admission;
 use crate::logs::registry::open_failed::OpenFailed;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 
-/// A callback for a group's answer. It also gets the shard's `Leadership`, to explain why a write failed. It must not
-/// block.
-pub(crate) trait OnGroupReply:
-    FnOnce(Result<(GroupReply, Leadership), Failure>) + Send + 'static
-{
-}
+/// A callback for a group's answer, which gets a refusal as a failure. It must not block.
+pub(crate) trait OnGroupReply: FnOnce(Result<GroupReply, Failure>) + Send + 'static {}
 
-impl<F: FnOnce(Result<(GroupReply, Leadership), Failure>) + Send + 'static> OnGroupReply for F {}
+impl<F: FnOnce(Result<GroupReply, Failure>) + Send + 'static> OnGroupReply for F {}
 
 /// A request that has passed the permission check.
 pub(crate) struct Admitted {
@@ -47,9 +45,9 @@ pub(crate) struct Admitted {
     request: GroupRequest,
     /// Whether the request may be forwarded to another broker. Only a request to cancel a schedule
     /// can be forwarded.
-    pub(crate) may_forward: bool,
+    may_forward: bool,
     /// Whether a deletion goes ahead although the group has workers.
-    pub(crate) is_forced: bool,
+    is_forced: bool,
 }
 
 /// Checks a request's permission and shard number. If the request schedules a record, charges it to the quotas.
@@ -175,7 +173,12 @@ impl<D: OnGroupReply> Request for Call<D> {
         }
         let request = schedule::limit_to_own(&to.client.principal, to.handle, request);
         let leadership = groups.leadership();
-        let reply = Box::new(move |answer| done(Ok((answer, leadership))));
+        let reply = Box::new(move |answer| {
+            if let GroupReply::Refused(why) = answer {
+                return done(Err(leadership.explain(errors::refused(why))));
+            }
+            done(Ok(answer));
+        });
         if matches!(&request, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0)
         {
             to.client.polls.ask(groups, request, reply);
@@ -206,7 +209,7 @@ impl<D: OnGroupReply> Request for Call<D> {
             done(match reply {
                 Ok(Reply::ScheduleCancel(cancelled)) => {
                     let existed = cancelled.existed;
-                    Ok((GroupReply::Cancelled { existed }, Leadership::default()))
+                    Ok(GroupReply::Cancelled { existed })
                 }
                 Ok(_) => Err(unreadable()),
                 Err(refused) => Err(refused.failure),
@@ -221,8 +224,8 @@ impl<D: OnGroupReply> Request for Call<D> {
 }
 
 /// Checks a group's name.
-pub(crate) fn name(group: &Text) -> Result<GroupName, Failure> {
-    GroupName::new(group.as_str()).map_err(|error| {
+pub(crate) fn name(group: &str) -> Result<GroupName, Failure> {
+    GroupName::new(group).map_err(|error| {
         let message = format!("invalid group name: {error}");
         Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
     })

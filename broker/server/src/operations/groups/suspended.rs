@@ -6,7 +6,6 @@ use felix_wire::error::{Code, Failure};
 use tokio::sync::oneshot;
 
 use super::{Admitted, Call};
-use crate::logs::cluster::leadership::Leadership;
 use crate::logs::stream::StreamSpec;
 use crate::operations::schedule_owners::ScheduleOwners;
 use crate::operations::submit::{Target, interrupted, submit};
@@ -65,9 +64,7 @@ async fn ask(to: Target<'_, StreamSpec>, request: GroupRequest) -> Result<GroupR
         may_forward: false,
         is_forced: false,
     };
-    let done = move |outcome: Result<(GroupReply, Leadership), Failure>| {
-        drop(answer.send(outcome.map(|(reply, _)| reply)));
-    };
+    let done = move |outcome| drop(answer.send(outcome));
     submit(to, Call { admitted, done }).await;
     answered.await.map_err(|_| interrupted())?
 }

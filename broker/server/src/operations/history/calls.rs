@@ -101,14 +101,11 @@ fn line(fault: &ObjectFault) -> Text {
 pub(crate) async fn verify(
     client: &Arc<Client>,
     names: &Names,
-    request: &HistoryVerify,
+    request: HistoryVerify,
 ) -> Result<HistoryVerified, Failure> {
-    let found = verify_from(client, names, request.shard, request.from).await?;
-    Ok(HistoryVerified {
-        pieces: found.pieces,
-        faults: list(found.faults.iter().map(|fault| line(&fault)))?,
-        next: found.next,
-    })
+    let found = faults(client, names, &request.into()).await?;
+    HistoryVerified::try_from(found)
+        .map_err(|error| Failure::new(Code::LimitExceeded, error.to_string()))
 }
 
 pub(crate) async fn faults(
@@ -175,7 +172,7 @@ pub(crate) async fn check(
 ) -> Result<HistoryChecked, Failure> {
     check_cluster(client, Action::NodeView)?;
     let shared = Arc::clone(&client.shared);
-    let local = &shared.shards.store;
+    let local = &client.shared.shards.store;
     shared.names.lookups.refresh().await;
     let catalogue = shared.names.catalogue();
     let looking = async {

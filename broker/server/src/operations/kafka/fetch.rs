@@ -106,9 +106,11 @@ pub(crate) struct Fetched {
 /// Looks up the streams. An error for one stream goes into its shards' results and does not fail the fetch.
 pub(crate) async fn prepare(
     client: &Arc<Client>,
+    tenant: &str,
     request: &RawFetch,
     view: View,
 ) -> Result<Fetch, Failure> {
+    client.check_tenant(tenant)?;
     let deadline =
         Instant::now() + Duration::from_millis(request.max_wait_ms.into()).min(FETCH_WAIT_MAX);
     let shards: usize = request

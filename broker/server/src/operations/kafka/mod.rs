@@ -1,7 +1,10 @@
-//! Serves the calls that read shards in Kafka's terms: fetches, lookups of offsets, descriptions, trims and history.
+//! Serves the calls that use shards in Kafka's terms: appends, fetches, lookups, trims and groups.
 
+pub(crate) mod append;
+pub(crate) mod calls;
 pub(crate) mod describe;
 pub(crate) mod fetch;
+pub(crate) mod groups;
 pub(crate) mod lookup;
 pub(crate) mod shards;
 pub(crate) mod trim;

@@ -5,7 +5,7 @@ pub(crate) mod subscriptions;
 
 use std::sync::Arc;
 
-use felix_auth::Action;
+use felix_auth::{Action, Principal};
 use felix_engine::Start;
 use felix_model::{Offset, StreamId};
 use felix_wire::error::Failure;
@@ -19,6 +19,11 @@ use crate::errors::closed;
 use crate::logs::stream::StreamSpec;
 use crate::logs::stream::shard::{Stream, StreamActor};
 
+/// Refuses a principal that may not read the stream. A subscription is checked again when its token is renewed.
+pub(crate) fn check(principal: &Principal, id: &StreamId) -> Result<(), Failure> {
+    check_stream(principal, Action::StreamSubscribe, id)
+}
+
 /// An open shard that the client may read.
 pub(crate) struct ReadShard {
     pub(crate) spec: Arc<StreamSpec>,
@@ -31,7 +36,7 @@ impl ReadShard {
         id: &StreamId,
         shard: u32,
     ) -> Result<Self, Failure> {
-        check_stream(&client.principal, Action::StreamSubscribe, id)?;
+        check(&client.principal, id)?;
         let handle = &client.shared.stream(id, &client.principal).await?;
         let shard = handle.index(shard)?;
         Ok(Self {

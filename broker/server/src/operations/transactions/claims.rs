@@ -39,7 +39,7 @@ pub(crate) async fn admit(
         let name = shard_claims.stream.as_str();
         let id = client.stream_id(client.principal.tenant.as_str(), namespace, name)?;
         let plain_ack = GroupRequest::Settle(Settle {
-            group: groups::name(&shard_claims.group)?,
+            group: groups::name(shard_claims.group.as_str())?,
             verb: Verb::Ack,
             items: Vec::new(),
             holder: None,
@@ -92,7 +92,7 @@ pub(super) async fn control(
             offset: Offset(claim.offset),
             attempts: claim.attempts,
         });
-        acks.entry(groups::name(&shard_claims.group)?)
+        acks.entry(groups::name(shard_claims.group.as_str())?)
             .or_default()
             .extend(items);
     }

@@ -2,9 +2,11 @@
 
 pub(crate) mod caches;
 pub(crate) mod calls;
+mod changes;
 pub(crate) mod claims;
 pub(crate) mod costs;
 pub(super) mod courier;
+pub(crate) mod dispatch;
 pub(crate) mod hanging;
 pub(crate) mod listings;
 pub(crate) mod participant;

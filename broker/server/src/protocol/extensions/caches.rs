@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use felix_wire::extension::requests::Reply;
 
-use super::families::{CacheCall, Turn};
+use super::families::Turn;
 use crate::operations::cache::{self, Callbacks, Run};
+use crate::operations::caller::Caller as _;
 use crate::operations::client::Client;
+use crate::operations::families::CacheCall;
 
 /// Submits the calls on one cache that were read together.
 pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn<CacheCall>) {

@@ -1,5 +1,5 @@
-//! Answers calls, in any order. A call needs no task of its own. Its [`Caller`] travels with it, and the thread that
-//! completes the call answers it.
+//! Answers calls, in any order. A call needs no task of its own. Its [`StreamCaller`] travels with it, and the thread
+//! that completes the call answers it.
 
 use std::sync::Arc;
 
@@ -13,12 +13,13 @@ use felix_wire::publish::PublishTooLong;
 use tokio::sync::oneshot;
 
 use crate::operations::cache::{Origin, reply};
+use crate::operations::caller::Caller;
 use crate::operations::kafka::fetch::Fetched;
 use crate::protocol::answers::AnswerQueue;
 
-/// Answers one call. Dropping it unanswered tells the client that the outcome is unknown.
+/// Answers one call of a client stream.
 #[derive(Debug)]
-pub(crate) struct Caller {
+pub(crate) struct StreamCaller {
     answers: Arc<AnswerQueue>,
     to: ReplyTarget,
     answered: bool,
@@ -35,7 +36,7 @@ enum ReplyTarget {
 /// The result of a call.
 pub(crate) type Outcome = Result<Reply, Refused>;
 
-impl Caller {
+impl StreamCaller {
     pub(crate) fn new(answers: &Arc<AnswerQueue>, correlation: u64) -> Self {
         answers.calls_begin(1);
         Self {
@@ -53,21 +54,6 @@ impl Caller {
             to: ReplyTarget::InProcess(Some(answer)),
             answered: false,
         }
-    }
-
-    /// Answers the call.
-    pub(crate) fn answer(mut self, outcome: Outcome) {
-        self.send(outcome);
-    }
-
-    /// Answers the call with a failure.
-    pub(crate) fn fail(self, failure: Failure) {
-        self.answer(Err(failure.into()));
-    }
-
-    /// Like [`Self::answer`], for a failure without a number.
-    pub(crate) fn reply(self, reply: Result<Reply, Failure>) {
-        self.answer(reply.map_err(Into::into));
     }
 
     /// Answers a fetch without copying the batches.
@@ -126,7 +112,13 @@ impl Caller {
     }
 }
 
-impl Drop for Caller {
+impl Caller for StreamCaller {
+    fn answer(mut self, outcome: Outcome) {
+        self.send(outcome);
+    }
+}
+
+impl Drop for StreamCaller {
     fn drop(&mut self) {
         if !self.answered {
             self.send(Err(unknown_outcome(&self.answers)));
@@ -307,7 +299,8 @@ mod tests {
     #[test]
     fn calls_are_answered_under_their_correlation_in_any_order() {
         let answers = answers();
-        let (first, second) = (Caller::new(&answers, 1), Caller::new(&answers, 2));
+        let first = StreamCaller::new(&answers, 1);
+        let second = StreamCaller::new(&answers, 2);
         let reply = Reply::CounterGet(CounterValue {
             value: Some(3),
             expires_in_ms: None,
@@ -324,7 +317,7 @@ mod tests {
     #[test]
     fn a_call_that_is_dropped_has_an_unknown_outcome() {
         let answers = answers();
-        drop(Caller::new(&answers, 9));
+        drop(StreamCaller::new(&answers, 9));
         assert!(matches!(&taken(&answers)[..], [(9, answer)] if is_unknown(answer)));
         assert!(answers.is_idle());
     }

@@ -11,10 +11,12 @@ use felix_wire::extension::requests::{
     Commit, Committed, List, Reply, StateEntry, StateGot, StateListed, Text, Versioned,
 };
 
-use super::calls::Caller;
-use super::families::{CommitCall, Turn};
+use super::calls::StreamCaller;
+use super::families::Turn;
+use crate::operations::caller::Caller as _;
 use crate::operations::client::Client;
 use crate::operations::commit::{self, Op, Refused, StateReply, Value, call};
+use crate::operations::families::CommitCall;
 
 /// Runs the calls on one stream that were read together. When it returns, the commits have been submitted in order.
 pub(crate) async fn turn(client: &Arc<Client>, turn: Turn<CommitCall>) {
@@ -28,7 +30,7 @@ pub(crate) async fn turn(client: &Arc<Client>, turn: Turn<CommitCall>) {
     }
 }
 
-async fn one(client: &Arc<Client>, id: &StreamId, request: CommitCall, caller: Caller) {
+async fn one(client: &Arc<Client>, id: &StreamId, request: CommitCall, caller: StreamCaller) {
     match request {
         CommitCall::Commit(request) => commit(client, id, request, caller).await,
         CommitCall::StateGet(request) => {
@@ -52,7 +54,7 @@ async fn one(client: &Arc<Client>, id: &StreamId, request: CommitCall, caller: C
     }
 }
 
-async fn commit(client: &Arc<Client>, id: &StreamId, request: Commit, caller: Caller) {
+async fn commit(client: &Arc<Client>, id: &StreamId, request: Commit, caller: StreamCaller) {
     let shard = request.shard;
     let op = match op(request) {
         Ok(op) => op,
@@ -108,7 +110,7 @@ fn op(request: Commit) -> Result<CommitOp, Failure> {
 }
 
 /// Runs a read on its own task, so that disk access does not delay later calls.
-fn read(client: &Arc<Client>, id: &StreamId, op: Op, caller: Caller) {
+fn read(client: &Arc<Client>, id: &StreamId, op: Op, caller: StreamCaller) {
     let client = Arc::clone(client);
     let id = id.clone();
     tokio::spawn(async move {

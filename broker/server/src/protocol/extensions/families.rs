@@ -1,20 +1,18 @@
-//! Sorts the calls that were read together by the part of the broker that serves them, and by stream or cache.
-//!
-//! Each part gets an enum of its own calls. The compiler therefore checks that every call has exactly one part, and
-//! that the part serves it.
+//! Gathers the calls that were read together by their [family](crate::operations::families), and by stream or cache.
 
-use std::convert::identity;
 use std::sync::Arc;
 
-use felix_wire::error::{Code, Failure};
 use felix_wire::extension::ExtensionFrame;
-use felix_wire::extension::raw::*;
-use felix_wire::extension::requests::*;
-use felix_wire::extension::transactions::*;
+use felix_wire::extension::requests::Call;
 use felix_wire::publish::Names;
 
-use super::calls::Caller;
+use super::calls::StreamCaller;
 use crate::operations::cache::{self, Run};
+use crate::operations::caller::Caller as _;
+use crate::operations::families::{
+    CacheCall, CommitCall, KafkaGroupCall, MemberCall, RawCall, SortedCall, TransactionCall, sort,
+};
+use crate::operations::groups::calls::GroupCall;
 use crate::protocol::answers::AnswerQueue;
 
 /// The calls of one family on one stream or cache, in the order they arrived.
@@ -22,7 +20,7 @@ use crate::protocol::answers::AnswerQueue;
 pub(crate) struct Turn<C> {
     /// Tenant, namespace, and the stream or cache.
     pub(crate) names: Names,
-    pub(crate) requests: Vec<(C, Caller)>,
+    pub(crate) requests: Vec<(C, StreamCaller)>,
 }
 
 /// The calls that were read from a client stream and are not submitted yet.
@@ -33,18 +31,9 @@ pub(crate) struct GatheredCalls {
     last_run: usize,
 }
 
-/// Declares each family with its type of call. A family has one or more enums of calls, each with the function that
-/// converts it to that type.
-macro_rules! families {
-    ($( $family:ident($call:ty) { $( $part:ident by $convert:path: $($kind:ident),+; )+ } )+) => {
-        $($(
-            #[derive(Debug)]
-            #[allow(clippy::allow_attributes, clippy::enum_variant_names, reason = "the calls' own names")]
-            pub(crate) enum $part {
-                $( $kind($kind), )+
-            }
-        )+)+
-
+/// Declares a [`Turn`] for each variant of [`SortedCall`].
+macro_rules! turns {
+    ($( $family:ident($call:ty), )+) => {
         /// Calls that are submitted together.
         pub(crate) enum Family {
             /// Calls on single keys of one cache, with their frames.
@@ -54,98 +43,29 @@ macro_rules! families {
 
         impl GatheredCalls {
             /// Queues a call behind the earlier calls of its family on the same stream or cache.
-            pub(crate) fn push(&mut self, Call { names, ask }: Call, caller: Caller) {
-                match ask {
-                    $($($( Ask::$kind(ask) => {
-                        let call = $convert($part::$kind(ask));
+            pub(crate) fn push(&mut self, Call { names, ask }: Call, caller: StreamCaller) {
+                match sort(ask) {
+                    $( Ok(SortedCall::$family(call)) => {
                         self.push_to(names, call, caller, Family::$family, |family| match family {
                             Family::$family(turn) => Some(turn),
                             _ => None,
                         });
-                    } )+)+)+
-                    Ask::ParticipantControl(_)
-                    | Ask::GroupShare(_)
-                    | Ask::ParticipantSchedule(_)
-                    | Ask::TransactionExpire(_)
-                    | Ask::TransactionKnown(_) => {
-                        caller.fail(Failure::new(Code::Forbidden, "only brokers may make this call"));
-                    }
+                    } )+
+                    Err(failure) => caller.fail(failure),
                 }
             }
         }
     };
 }
 
-families! {
-    Caches(CacheCall) {
-        CacheCall by identity: CacheGet, CacheGetMany, CachePut, CacheDelete, CacheList, CounterAdd, CounterGet,
-            CounterDelete, CounterList, TransactionGet;
-    }
-    Commits(CommitCall) {
-        CommitCall by identity: Commit, StateGet, StateList;
-    }
-    Groups(GroupCall) {
-        ClaimCall by GroupCall::Claim: GroupPoll, GroupClaim, GroupWait, ShareAcquire;
-        SettleCall by GroupCall::Settle: GroupAck, GroupNack, GroupExtend, GroupSetAside, GroupRelease, GroupFail;
-        ManageCall by GroupCall::Manage: GroupSettingsGet, GroupSettingsSet, GroupPolicyGet, GroupPolicySet,
-            GroupDeadLetters, GroupRedrive, GroupDiscard, GroupSeek, GroupDescribe, GroupDelete, GroupList;
-        ScheduleCall by GroupCall::Schedule: RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel, ScheduleList,
-            ScheduleOwnerList;
-        JobCall by GroupCall::Job: ScheduleGet, ScheduleRun, GroupPauseGet, GroupPauseSet, JobList, JobGet, JobRetry,
-            JobCancel, JobFinish, JobCount, GroupSeekPlan;
-    }
-    Members(MemberCall) {
-        MemberCall by identity: MemberJoin, MemberHeartbeat, MemberLeave, MemberList;
-    }
-    Raw(RawCall) {
-        LogCall by RawCall::Log: RawAppend, TransactionAppend, RawFetch, KafkaFetch, RawProducerId;
-        LookupCall by RawCall::Lookup: RawDescribe, RawOffsets, KafkaListOffsets, RawEpochEnd, RawDeleteRecords,
-            HistoryDescribe, HistoryVerify, HistorySkip, HistoryResume, HistoryCheck, HistoryClaim,
-            HistoryFaults, HistoryDiagnose;
-        CatalogueCall by RawCall::Catalogue: CatalogueGet, CatalogueList, CatalogueCreate, CatalogueDelete;
-    }
-    Transactions(TransactionCall) {
-        ChangeCall by TransactionCall::Change: TransactionInit, TransactionAdd, TransactionEnd, TransactionCommit,
-            TransactionAbort;
-        InspectCall by TransactionCall::Inspect: TransactionList, TransactionDescribe, ShardProducers, ShardAbort;
-    }
-    KafkaGroups(KafkaGroupCall) {
-        OneGroupCall by KafkaGroupCall::One: KafkaJoin, KafkaSync, KafkaHeartbeat, KafkaLeave, KafkaCommit,
-            TransactionOffsets, KafkaOffsets, KafkaForget, ConsumerHeartbeat, PatternHeartbeat, ShareHeartbeat,
-            ShareGet, ShareConfigure, ShareAttach, ShareDetach;
-        ManyGroupsCall by KafkaGroupCall::Many: KafkaDescribe, KafkaList, KafkaDelete, ConsumerDescribe,
-            ShareDescribe;
-    }
-}
-
-#[derive(Debug)]
-pub(crate) enum GroupCall {
-    Claim(ClaimCall),
-    Settle(SettleCall),
-    Manage(ManageCall),
-    Schedule(ScheduleCall),
-    Job(JobCall),
-}
-
-#[derive(Debug)]
-pub(crate) enum RawCall {
-    Log(LogCall),
-    /// A call that may be slow, and so runs on a task of its own.
-    Lookup(LookupCall),
-    Catalogue(CatalogueCall),
-}
-
-#[derive(Debug)]
-pub(crate) enum TransactionCall {
-    Change(ChangeCall),
-    Inspect(InspectCall),
-}
-
-#[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most calls are the large ones")]
-pub(crate) enum KafkaGroupCall {
-    One(OneGroupCall),
-    Many(ManyGroupsCall),
+turns! {
+    Caches(CacheCall),
+    Commits(CommitCall),
+    Groups(Box<dyn GroupCall>),
+    Members(MemberCall),
+    Raw(RawCall),
+    Transactions(TransactionCall),
+    KafkaGroups(KafkaGroupCall),
 }
 
 impl GatheredCalls {
@@ -188,7 +108,7 @@ impl GatheredCalls {
         &mut self,
         names: Names,
         call: C,
-        caller: Caller,
+        caller: StreamCaller,
         family: fn(Turn<C>) -> Family,
         turn_of: fn(&mut Family) -> Option<&mut Turn<C>>,
     ) {

@@ -9,10 +9,8 @@ use felix_wire::message::{
     CachePutIf, CacheValue, CounterAdd, CounterGet, CounterValue, Message,
 };
 use felix_wire::negotiate::Features;
-use felix_wire::publish::Names;
 
 use crate::operations::cache::{self, KeyCall};
-use crate::operations::client::bad_name;
 use crate::protocol::stream::StreamState;
 
 type CacheReply = Result<Message, Failure>;
@@ -23,8 +21,7 @@ async fn one<A: KeyCall>(
     [tenant, namespace, cache]: [&str; 3],
     request: A,
 ) -> Result<A::Reply, Refused> {
-    state.client.check_tenant(tenant)?;
-    let names = Names::new(tenant, namespace, cache).map_err(|error| bad_name(&error))?;
+    let names = state.client.names(tenant, namespace, cache)?;
     cache::one(&state.client, &names, request).await
 }
 

@@ -3,21 +3,21 @@
 use felix_auth::Principal;
 use felix_engine::groups::{
     DeadLetterSelection, Delivery, GroupName, GroupReply, GroupRequest, Item, Outcome, Poll,
-    SeekTo, Settle, Verb,
+    Settle, Verb,
 };
 use felix_model::Offset;
 use felix_wire::error::{Code, Failure};
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::{
     CacheOk, GroupDeadLetterList, GroupDeleted, GroupDescription, GroupExtended, GroupPosition,
-    GroupRecord, GroupRecords, Message, Start,
+    GroupRecord, GroupRecords, Message,
 };
 use felix_wire::negotiate::{Features, Peer};
 
-use crate::logs::cluster::leadership::Leadership;
 use crate::operations::batches::micros;
-use crate::operations::groups::{self, holder};
-use crate::protocol::group_errors::{refused, unsettled};
+use crate::operations::groups::calls::{default_poll, seek_to};
+use crate::operations::groups::errors::{mismatch, unsettled};
+use crate::operations::groups::{self, holder, name};
 use crate::protocol::stream::StreamState;
 
 /// The largest record that fits in a JSON answer. Base64 encodes every three bytes as four.
@@ -65,23 +65,16 @@ pub(crate) async fn answer(state: &StreamState, message: Message) -> Result<(), 
     let handle = client.shared.stream(&id, &client.principal).await?;
     let admitted = groups::admit(client, &handle, target.shard, request)?;
     let slot = state.answers.reserve();
-    let done = move |outcome: Result<(GroupReply, Leadership), Failure>| match outcome {
-        Ok((answer, leadership)) if is_large(&answer) => {
-            runtime
-                .spawn_blocking(move || slot.fill(encode(answer, request_id, &peer, &leadership)));
+    let done = move |outcome: Result<GroupReply, Failure>| {
+        let is_large = outcome.as_ref().is_ok_and(is_large);
+        let fill = move || slot.fill(encode(outcome, request_id, &peer));
+        match is_large {
+            true => drop(runtime.spawn_blocking(fill)),
+            false => fill(),
         }
-        Ok((answer, leadership)) => slot.fill(encode(answer, request_id, &peer, &leadership)),
-        Err(failure) => slot.fill(peer.error(failure).encode()),
     };
     admitted.submit(client, &handle, done).await;
     Ok(())
-}
-
-fn name(group: &str) -> Result<GroupName, Failure> {
-    GroupName::new(group).map_err(|error| {
-        let message = format!("invalid group name: {error}");
-        Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
-    })
 }
 
 #[expect(
@@ -102,15 +95,12 @@ fn read(
             let reclaim = poll.reclaim;
             let (target, group) = target!(poll);
             let request = GroupRequest::Poll(Poll {
-                group,
-                holder,
                 max_records,
                 wait_ms,
                 visibility_ms,
                 reclaim,
-                worker_age_ms: 0,
-                bytes_max: 0,
                 record_bytes_max: JSON_RECORD_BYTES_MAX,
+                ..default_poll(group, holder)
             });
             (target, request)
         }
@@ -170,11 +160,7 @@ fn read(
         }
         Message::GroupSeek(seek) => {
             let if_new = seek.if_new;
-            let to = match seek.start {
-                Start::Earliest => SeekTo::Earliest,
-                Start::Latest => SeekTo::Latest,
-                Start::Offset(offset) => SeekTo::Offset(Offset(offset)),
-            };
+            let to = seek_to(seek.start);
             let (target, group) = target!(seek);
             (
                 target,
@@ -218,15 +204,10 @@ fn is_large(answer: &GroupReply) -> bool {
     deliveries.iter().map(bytes).sum::<usize>() > LARGE_ANSWER_BYTES
 }
 
-fn encode(
-    answer: GroupReply,
-    request_id: u64,
-    peer: &Peer,
-    leadership: &Leadership,
-) -> bytes::Bytes {
-    match message(answer, request_id, peer) {
+fn encode(outcome: Result<GroupReply, Failure>, request_id: u64, peer: &Peer) -> bytes::Bytes {
+    match outcome.and_then(|answer| message(answer, request_id, peer)) {
         Ok(message) => message.encode(),
-        Err(failure) => peer.error(leadership.explain(failure)).encode(),
+        Err(failure) => peer.error(failure).encode(),
     }
 }
 
@@ -288,9 +269,9 @@ fn message(answer: GroupReply, request_id: u64, peer: &Peer) -> Result<Message, 
             request_id,
         }
         .into(),
-        GroupReply::Refused(why) => return Err(refused(why)),
-        // No request of the published protocol produces these answers.
-        GroupReply::Listed { .. }
+        // A refusal arrives as a failure, and no request of the published protocol produces the other answers.
+        GroupReply::Refused(_)
+        | GroupReply::Listed { .. }
         | GroupReply::Policy(_)
         | GroupReply::Settings(_)
         | GroupReply::Recurrences(_)
@@ -302,12 +283,7 @@ fn message(answer: GroupReply, request_id: u64, peer: &Peer) -> Result<Message, 
         | GroupReply::Scheduled { .. }
         | GroupReply::Cancelled { .. }
         | GroupReply::Control(_)
-        | GroupReply::Schedules { .. } => {
-            return Err(Failure::new(
-                Code::Internal,
-                "the group's answer does not match the request",
-            ));
-        }
+        | GroupReply::Schedules { .. } => return Err(mismatch()),
     })
 }
 

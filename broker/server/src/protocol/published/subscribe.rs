@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use felix_auth::Action;
 use felix_model::ShardIndex;
 use felix_wire::extension::Extension;
 use felix_wire::flags::Flags;
@@ -15,10 +14,9 @@ use super::egress::{Egress, Stop, open_event_stream};
 use crate::logs::registry::spec::Spec;
 use crate::logs::stream::Kind;
 use crate::logs::stream::shard::Stream;
-use crate::operations::permissions::check_stream;
-use crate::operations::subscribe::ReadShard;
 use crate::operations::subscribe::reader::NotStarted;
 use crate::operations::subscribe::subscriptions::Listing;
+use crate::operations::subscribe::{ReadShard, check};
 use crate::protocol::event_stream::ReadAccess;
 use crate::protocol::events::{Form, frames};
 use crate::protocol::stream::StreamState;
@@ -96,9 +94,7 @@ async fn begin(
         subscription_id,
         key: spec.key(ShardIndex(shard)),
         durable,
-        access: ReadAccess::on(state, move |principal| {
-            check_stream(principal, Action::StreamSubscribe, &id)
-        }),
+        access: ReadAccess::on(state, move |principal| check(principal, &id)),
         _open: open,
     };
     Ok((

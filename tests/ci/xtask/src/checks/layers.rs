@@ -1,4 +1,4 @@
-//! Checks that each layer of the broker imports only the layers below it.
+//! Checks that each layer of the broker imports only the layers below it, and that `protocol` keeps to its job.
 
 use crate::rust::{Source, line_of};
 use crate::tree::{Complaint, Tree};
@@ -44,13 +44,29 @@ pub(crate) fn imports_point_down(tree: &Tree) -> Vec<Complaint> {
 
 /// Refuses a shard's actor in `protocol`, which must leave opening a shard and taking a turn to `operations`.
 pub(crate) fn protocol_names_no_actor(tree: &Tree) -> Vec<Complaint> {
+    refuse_in_protocol(tree, |name| name.ends_with("Actor") || name == "Driver")
+}
+
+/// Refuses the names with which `protocol` could check a permission, or report that one is missing.
+pub(crate) fn protocol_checks_no_permission(tree: &Tree) -> Vec<Complaint> {
+    refuse_in_protocol(tree, |name| {
+        matches!(
+            name,
+            "Action" | "Resource" | "permissions" | "allows" | "may_see" | "Forbidden"
+        )
+    })
+}
+
+fn refuse_in_protocol(tree: &Tree, is_refused: fn(&str) -> bool) -> Vec<Complaint> {
     let mut found = Vec::new();
     for (path, text) in tree.ending(".rs") {
         if !path.starts_with(&format!("{BROKER}protocol/")) {
             continue;
         }
-        for (at, name) in tokens(&Source::scan(text).code) {
-            if name.ends_with("Actor") || name == "Driver" {
+        let source = Source::scan(text);
+        let tests = source.test_ranges();
+        for (at, name) in tokens(&source.code) {
+            if is_refused(name) && !tests.iter().any(|test| test.contains(&at)) {
                 let what = format!("`protocol` names `{name}`; move this code to `operations`");
                 found.push(Complaint::new(path, line_of(text, at), what));
             }
@@ -135,6 +151,22 @@ mod tests {
         ] {
             let tree = Tree::of(&[(&format!("{BROKER}{file}"), code)]);
             assert_eq!(protocol_names_no_actor(&tree).len(), refused, "{code}");
+        }
+    }
+
+    #[test]
+    fn a_permission_check_is_refused_only_in_the_code_of_protocol() {
+        let check = "fn f() { principal.allows(Action::StreamPublish, &stream) }";
+        for (file, code, refused) in [
+            ("protocol/a.rs", check, 2),
+            ("protocol/a.rs", "use crate::operations::permissions;", 1),
+            ("protocol/a.rs", "// The token allows it.", 0),
+            ("protocol/a.rs", "#[cfg(test)] mod t { use Action; }", 0),
+            ("operations/a.rs", check, 0),
+        ] {
+            let tree = Tree::of(&[(&format!("{BROKER}{file}"), code)]);
+            let found = protocol_checks_no_permission(&tree);
+            assert_eq!(found.len(), refused, "{file}: {code}");
         }
     }
 

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
+use felix_model::for_people;
+
 use crate::extension::requests::field::{List, Text, item, layout};
+use crate::publish::PublishTooLong;
 
 layout! {
     /// Asks which records of a shard are on disk, and which are in the store. The call's `names` identify the stream.
@@ -217,6 +220,28 @@ layout! {
         faults: List<ObjectFault>,
         /// The `verify_from` of the next call, unless the shard has no more objects.
         next: Option<u64> = 0x0001,
+    }
+}
+
+impl From<HistoryVerify> for HistoryFaults {
+    fn from(verify: HistoryVerify) -> Self {
+        Self {
+            shard: verify.shard,
+            verify_from: Some(verify.from),
+        }
+    }
+}
+
+impl TryFrom<HistoryFaultsFound> for HistoryVerified {
+    type Error = PublishTooLong;
+
+    fn try_from(found: HistoryFaultsFound) -> Result<Self, PublishTooLong> {
+        let lines = found.faults.iter().map(|it| for_people(it.to_string()));
+        Ok(Self {
+            pieces: found.pieces,
+            faults: List::build(lines.map(Text::from))?,
+            next: found.next,
+        })
     }
 }
 

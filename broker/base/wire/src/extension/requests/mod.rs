@@ -11,6 +11,9 @@
 //! Each optional field has a bit in the frame's flags. Nothing may follow the last field. A reply's kind is its call's
 //! kind with 0x0080 set.
 //!
+//! A call grows by an optional field at its end, under a new flag. A reply may carry a new field only if its call had
+//! a flag that asks for it, because both sides refuse a flag that they do not know.
+//!
 //! The calls of the `raw` extension have the same layout, and are declared in the same table.
 
 mod cache;
@@ -119,6 +122,12 @@ pub trait Asks: Into<Ask> + Send + 'static {
     fn reply(reply: Reply) -> Option<Self::Reply>;
 }
 
+/// A broker's side of [`Asks`].
+pub trait Answered: Asks {
+    /// Makes the reply to a call of this kind.
+    fn answer(reply: Self::Reply) -> Reply;
+}
+
 /// Declares the calls, one per line: the number, the call type and the reply type.
 macro_rules! calls {
     ($( $(#[$meta:meta])* $number:literal $name:ident => $reply:ident, )*) => {
@@ -222,6 +231,12 @@ macro_rules! calls {
                         Reply::$name(reply) => Some(reply),
                         _ => None,
                     }
+                }
+            }
+
+            impl Answered for $name {
+                fn answer(reply: $reply) -> Reply {
+                    Reply::$name(reply)
                 }
             }
         )*

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use felix_wire::extension::requests::Reply;
 use felix_wire::publish::Names;
 
+use crate::operations::caller::Caller as _;
+use crate::operations::families::CatalogueCall;
 use crate::operations::manage;
-use crate::protocol::extensions::calls::Caller;
-use crate::protocol::extensions::families::CatalogueCall;
+use crate::protocol::extensions::calls::StreamCaller;
 use crate::protocol::stream::StreamState;
 
-pub(super) fn start(state: &StreamState, names: Names, call: CatalogueCall, caller: Caller) {
+pub(super) fn start(state: &StreamState, names: Names, call: CatalogueCall, caller: StreamCaller) {
     let client = Arc::clone(&state.client);
     let token = state.login.holder().token.0.unwrap_or_default();
     let gone = state.gone.clone();

@@ -3,22 +3,21 @@
 //! Appends keep the order in which they were read. Other calls are answered when they are ready: a waiting fetch runs
 //! on its own task, and log reads run on a blocking thread.
 
-mod append;
 mod catalogue;
 
 use std::sync::Arc;
 
-use felix_wire::error::Failure;
-use felix_wire::extension::raw::{RawFetch, RawProducerGiven, RawProducerId};
+use felix_wire::extension::raw::RawFetch;
 use felix_wire::extension::requests::Reply;
 use felix_wire::publish::Names;
 
-use super::calls::Caller;
-use super::families::{LogCall, LookupCall, RawCall, Turn};
-use crate::operations::client::Client;
-use crate::operations::history::calls;
+use super::calls::StreamCaller;
+use super::families::Turn;
+use crate::operations::caller::Caller as _;
+use crate::operations::families::{LogCall, LookupCall, RawCall};
+use crate::operations::kafka::calls::{look_up, producer_id};
 use crate::operations::kafka::view::View;
-use crate::operations::kafka::{describe, fetch, lookup, trim};
+use crate::operations::kafka::{append, fetch};
 use crate::protocol::stream::StreamState;
 
 /// Carries out, in order, the calls on one stream that were read together.
@@ -47,7 +46,7 @@ pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn<Raw
     }
 }
 
-async fn log_call(state: &StreamState, names: &Names, call: LogCall, caller: Caller) {
+async fn log_call(state: &StreamState, names: &Names, call: LogCall, caller: StreamCaller) {
     let client = &state.client;
     match call {
         LogCall::RawAppend(request) => append::append(client, names, request, None, caller).await,
@@ -67,18 +66,20 @@ async fn log_call(state: &StreamState, names: &Names, call: LogCall, caller: Cal
             fetch(state, names, &request, view, caller).await;
         }
         LogCall::RawProducerId(request) => {
-            let given = client.check_tenant(names.tenant());
-            let given = given.and_then(|()| producer_id(&request));
+            let given = producer_id(client, names, &request);
             caller.reply(given.map(Reply::RawProducerId));
         }
     }
 }
 
-async fn fetch(state: &StreamState, names: &Names, request: &RawFetch, view: View, caller: Caller) {
-    if let Err(failure) = state.client.check_tenant(names.tenant()) {
-        return caller.fail(failure);
-    }
-    let fetch = match fetch::prepare(&state.client, request, view).await {
+async fn fetch(
+    state: &StreamState,
+    names: &Names,
+    request: &RawFetch,
+    view: View,
+    caller: StreamCaller,
+) {
+    let fetch = match fetch::prepare(&state.client, names.tenant(), request, view).await {
         Ok(fetch) => fetch,
         Err(failure) => return caller.fail(failure),
     };
@@ -92,66 +93,4 @@ async fn fetch(state: &StreamState, names: &Names, request: &RawFetch, view: Vie
             caller.answer_fetch(fetched);
         }
     });
-}
-
-async fn look_up(client: &Arc<Client>, names: &Names, call: LookupCall) -> Result<Reply, Failure> {
-    client.check_tenant(names.tenant())?;
-    Ok(match call {
-        LookupCall::RawDescribe(request) => {
-            Reply::RawDescribe(describe::describe(client, &request).await?)
-        }
-        LookupCall::RawOffsets(request) => {
-            Reply::RawOffsets(lookup::offsets(client, names, &request.asks, View::Filtered).await?)
-        }
-        LookupCall::KafkaListOffsets(request) => {
-            let view = View::of_kafka(request.committed);
-            Reply::KafkaListOffsets(lookup::offsets(client, names, &request.asks, view).await?)
-        }
-        LookupCall::RawEpochEnd(request) => {
-            Reply::RawEpochEnd(lookup::epoch_end(client, names, &request).await?)
-        }
-        LookupCall::RawDeleteRecords(request) => {
-            Reply::RawDeleteRecords(trim::delete_records(client, names, &request).await?)
-        }
-        LookupCall::HistoryDescribe(request) => {
-            Reply::HistoryDescribe(calls::describe_shard(client, names, &request).await?)
-        }
-        LookupCall::HistoryVerify(request) => {
-            Reply::HistoryVerify(calls::verify(client, names, &request).await?)
-        }
-        LookupCall::HistorySkip(request) => {
-            Reply::HistorySkip(calls::skip(client, names, &request).await?)
-        }
-        LookupCall::HistoryResume(request) => {
-            Reply::HistoryResume(calls::resume(client, names, &request).await?)
-        }
-        LookupCall::HistoryCheck(request) => {
-            Reply::HistoryCheck(calls::check(client, &request).await?)
-        }
-        LookupCall::HistoryClaim(request) => {
-            Reply::HistoryClaim(calls::claim(client, &request).await?)
-        }
-        LookupCall::HistoryFaults(request) => {
-            Reply::HistoryFaults(calls::faults(client, names, &request).await?)
-        }
-        LookupCall::HistoryDiagnose(_) => Reply::HistoryDiagnose(calls::diagnose(client).await?),
-    })
-}
-
-/// Returns a new producer id of 63 random bits, or the next epoch of an existing id. Ids are not secret; see
-/// docs/security.md.
-fn producer_id(request: &RawProducerId) -> Result<RawProducerGiven, Failure> {
-    const EPOCH_MAX: u16 = i16::MAX.cast_unsigned() - 1;
-    match request.id {
-        Some(id) if request.epoch < EPOCH_MAX && i64::try_from(id).is_ok() => {
-            Ok(RawProducerGiven {
-                id,
-                epoch: request.epoch + 1,
-            })
-        }
-        Some(_) | None => Ok(RawProducerGiven {
-            id: crate::operations::publish::records::producer_id()?,
-            epoch: 0,
-        }),
-    }
 }

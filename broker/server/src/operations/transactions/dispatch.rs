@@ -1,6 +1,4 @@
-//! Decodes the calls that open, end and list transactions.
-
-mod calls;
+//! Passes each call that opens, ends or lists transactions to the code that serves it.
 
 use std::sync::Arc;
 
@@ -8,27 +6,34 @@ use felix_wire::error::Failure;
 use felix_wire::extension::requests::Reply;
 use felix_wire::publish::Names;
 
-use super::families::{ChangeCall, InspectCall, TransactionCall, Turn};
+use super::{changes, listings, producers};
+use crate::operations::caller::Caller;
 use crate::operations::client::Client;
-use crate::operations::transactions::{listings, producers};
+use crate::operations::families::{ChangeCall, InspectCall, TransactionCall};
 
 /// Submits the calls that were read together. Calls for one transactional id keep their order.
-pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn<TransactionCall>) {
-    for (call, caller) in requests {
+pub(crate) async fn submit(
+    client: &Arc<Client>,
+    names: &Names,
+    calls: Vec<(TransactionCall, impl Caller)>,
+) {
+    for (call, caller) in calls {
         if let Err(failure) = client.check_tenant(names.tenant()) {
             caller.fail(failure);
             continue;
         }
         match call {
             TransactionCall::Change(call) => match call {
-                ChangeCall::TransactionInit(request) => calls::init(client, &request, caller).await,
-                ChangeCall::TransactionAdd(request) => calls::add(client, &request, caller).await,
-                ChangeCall::TransactionCommit(request) => {
-                    calls::commit(client, request, caller).await
+                ChangeCall::TransactionInit(request) => {
+                    changes::init(client, &request, caller).await
                 }
-                ChangeCall::TransactionEnd(request) => calls::end(client, &request, caller).await,
+                ChangeCall::TransactionAdd(request) => changes::add(client, &request, caller).await,
+                ChangeCall::TransactionCommit(request) => {
+                    changes::commit(client, &request, caller).await
+                }
+                ChangeCall::TransactionEnd(request) => changes::end(client, request, caller).await,
                 ChangeCall::TransactionAbort(request) => {
-                    calls::abort(client, &request, caller).await
+                    changes::abort(client, &request, caller).await
                 }
             },
             TransactionCall::Inspect(call) => {

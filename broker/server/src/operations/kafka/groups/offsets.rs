@@ -23,10 +23,10 @@ use super::access::{Group, PositionUse, coordinator, may_in};
 use super::answers::{Reply, list, not_committed, refused, text};
 use crate::clock::now;
 use crate::logs::coordinator::{CoordinatorShard, NotHeld, number};
+use crate::operations::caller::Caller;
 use crate::operations::client::Client;
 use crate::operations::transactions::costs::charge_offsets;
 use crate::operations::transactions::writer;
-use crate::protocol::extensions::calls::Caller;
 
 /// Returns a stream's number and shard count, if the caller may use the group on that stream.
 async fn usable_stream(
@@ -106,7 +106,7 @@ pub(super) async fn commit_in_transaction(
     client: &Client,
     group: Group,
     request: TransactionOffsets,
-    caller: Caller,
+    caller: impl Caller,
 ) {
     let Group {
         id: group_id,
@@ -164,7 +164,12 @@ fn not_stored(why: &NotHeld) -> RawError {
     }
 }
 
-pub(super) async fn commit(client: &Client, group: Group, request: &KafkaCommit, caller: Caller) {
+pub(super) async fn commit(
+    client: &Client,
+    group: Group,
+    request: &KafkaCommit,
+    caller: impl Caller,
+) {
     let Group {
         id: group_id,
         coordinator,
@@ -183,7 +188,12 @@ pub(super) async fn commit(client: &Client, group: Group, request: &KafkaCommit,
     });
 }
 
-pub(super) async fn fetch(client: &Client, group: Group, request: &KafkaOffsets, caller: Caller) {
+pub(super) async fn fetch(
+    client: &Client,
+    group: Group,
+    request: &KafkaOffsets,
+    caller: impl Caller,
+) {
     let Group {
         id: group_id,
         coordinator,
@@ -330,7 +340,12 @@ fn everything(
         .collect()
 }
 
-pub(super) async fn forget(client: &Client, group: Group, request: &KafkaForget, caller: Caller) {
+pub(super) async fn forget(
+    client: &Client,
+    group: Group,
+    request: &KafkaForget,
+    caller: impl Caller,
+) {
     let Group {
         id: group_id,
         coordinator,
@@ -439,7 +454,7 @@ fn topics_in(metadata: &[u8]) -> Vec<String> {
     names
 }
 
-pub(super) async fn delete(client: &Arc<Client>, groups: &List<Text>, caller: Caller) {
+pub(super) async fn delete(client: &Arc<Client>, groups: &List<Text>, caller: impl Caller) {
     let mut errors = Vec::with_capacity(groups.len());
     for group in groups.iter() {
         let found = coordinator(client, &group, Action::GroupManage).await;
@@ -486,7 +501,7 @@ async fn delete_group(
     outcome.await.unwrap_or(unavailable)
 }
 
-fn answer(caller: Caller) -> impl FnOnce(Reply, bool) {
+fn answer(caller: impl Caller) -> impl FnOnce(Reply, bool) {
     move |reply, committed| {
         caller.answer(Ok(if committed {
             reply.done()

@@ -20,9 +20,9 @@ use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 use super::access::{Group, PositionUse, coordinator, may, may_in};
 use super::answers::{instance, list, text, topics};
 use crate::clock::steady;
+use crate::operations::caller::Caller;
 use crate::operations::client::Client;
 use crate::operations::groups::coordinators;
-use crate::protocol::extensions::calls::Caller;
 
 fn state_name(state: GroupState) -> &'static str {
     match state {
@@ -40,7 +40,7 @@ fn state_name(state: GroupState) -> &'static str {
 }
 
 /// Describes classic groups. A repeated name gets an error, so that a client cannot inflate the reply by repeating it.
-pub(super) async fn describe(client: &Arc<Client>, groups: &List<Text>, caller: Caller) {
+pub(super) async fn describe(client: &Arc<Client>, groups: &List<Text>, caller: impl Caller) {
     let mut described = Vec::with_capacity(groups.len());
     let mut asked = HashSet::new();
     for group in groups.iter() {
@@ -233,7 +233,7 @@ fn subscription(
     })))
 }
 
-pub(super) async fn list_groups(client: &Arc<Client>, request: &KafkaList, caller: Caller) {
+pub(super) async fn list_groups(client: &Arc<Client>, request: &KafkaList, caller: impl Caller) {
     let tenant = client.principal.tenant.as_str().to_owned();
     let asked = |wanted: &List<Text>, actual: &str| {
         let mut names = wanted.iter();

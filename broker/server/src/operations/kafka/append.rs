@@ -22,20 +22,20 @@ use tokio::runtime::Handle;
 use crate::clock::now;
 use crate::errors::append_failure;
 use crate::logs::stream::{Kind, StreamSpec};
+use crate::operations::caller::Caller;
 use crate::operations::client::{Client, StreamName};
 use crate::operations::kafka::shards::{failure, no_such_shard};
 use crate::operations::publish::records::{Size, record_sizes};
 use crate::operations::publish::{self, Ack, KafkaBatch, Outcome};
 use crate::operations::submit::Target;
 use crate::operations::transactions;
-use crate::protocol::extensions::calls::Caller;
 
 /// Appends a batch to its producer's open transaction.
-pub(super) async fn in_transaction(
+pub(crate) async fn in_transaction(
     client: &Arc<Client>,
     names: &Names,
     request: TransactionAppend,
-    caller: Caller,
+    caller: impl Caller,
 ) {
     let writer = BatchHeader::parse(&request.batch)
         .map_err(|error| refused(&error))
@@ -71,12 +71,12 @@ pub(super) async fn in_transaction(
     }
 }
 
-pub(super) async fn append(
+pub(crate) async fn append(
     client: &Arc<Client>,
     names: &Names,
     request: RawAppend,
     writer: Option<Box<Writer>>,
-    caller: Caller,
+    caller: impl Caller,
 ) {
     let wrap = match writer {
         Some(_) => Reply::TransactionAppend,

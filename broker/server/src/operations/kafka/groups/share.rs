@@ -16,10 +16,15 @@ use super::calls::{over_limit, to_beat, topic_name};
 use super::offsets::foreign;
 use super::topics::Topics;
 use crate::logs::coordinator::OPTIONS;
+use crate::operations::caller::Caller;
 use crate::operations::client::Client;
-use crate::protocol::extensions::calls::Caller;
 
-pub(super) fn heartbeat(client: &Client, group: Group, request: ShareHeartbeat, caller: Caller) {
+pub(super) fn heartbeat(
+    client: &Client,
+    group: Group,
+    request: ShareHeartbeat,
+    caller: impl Caller,
+) {
     let request = ConsumerHeartbeat {
         group: request.group,
         member: request.member,
@@ -55,11 +60,11 @@ pub(super) fn heartbeat(client: &Client, group: Group, request: ShareHeartbeat, 
     );
 }
 
-pub(super) fn get(group: Group, caller: Caller) {
+pub(super) fn get(group: Group, caller: impl Caller) {
     submit(group, ShareRequest::Get, caller, Reply::ShareGet);
 }
 
-pub(super) fn configure(group: Group, request: &ShareConfigure, caller: Caller) {
+pub(super) fn configure(group: Group, request: &ShareConfigure, caller: impl Caller) {
     let changes: Vec<(String, Option<String>)> = request
         .settings
         .iter()
@@ -81,7 +86,7 @@ pub(super) fn configure(group: Group, request: &ShareConfigure, caller: Caller) 
     );
 }
 
-pub(super) fn attach(client: &Client, group: Group, request: &ShareAttach, caller: Caller) {
+pub(super) fn attach(client: &Client, group: Group, request: &ShareAttach, caller: impl Caller) {
     let name = topic_name(&request.stream);
     if !may_in(
         client,
@@ -105,7 +110,7 @@ pub(super) fn attach(client: &Client, group: Group, request: &ShareAttach, calle
     submit(group, attach, caller, Reply::ShareAttach);
 }
 
-pub(super) fn detach(client: &Client, group: Group, request: &ShareDetach, caller: Caller) {
+pub(super) fn detach(client: &Client, group: Group, request: &ShareDetach, caller: impl Caller) {
     let named: Option<Vec<u64>> = request.streams.as_ref().map(|it| it.iter().collect());
     let removed = named.clone().unwrap_or_else(|| {
         group.coordinator.with_state(|core| {
@@ -126,7 +131,12 @@ pub(super) fn detach(client: &Client, group: Group, request: &ShareDetach, calle
 }
 
 /// Answers with the group's state after the request, once that state is in the log.
-fn submit(group: Group, request: ShareRequest, caller: Caller, reply: fn(ShareState) -> Reply) {
+fn submit(
+    group: Group,
+    request: ShareRequest,
+    caller: impl Caller,
+    reply: fn(ShareState) -> Reply,
+) {
     let Group { id, coordinator } = group;
     coordinator.decide(
         |now, core, effects| match core.change_share(now, &id, request, effects) {

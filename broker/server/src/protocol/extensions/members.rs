@@ -9,9 +9,11 @@ use felix_wire::extension::requests::{
     List, MemberAssigned, MemberLeft, MemberListed, MemberListing, Reply,
 };
 
+use crate::operations::caller::Caller as _;
 use crate::operations::client::Client;
+use crate::operations::families::MemberCall;
 use crate::operations::groups::members::Members;
-use crate::protocol::extensions::families::{MemberCall, Turn};
+use crate::protocol::extensions::families::Turn;
 use crate::protocol::stream::StreamState;
 
 /// Runs the calls on a separate task, so that a coordinator's failover does not delay polls or acks.

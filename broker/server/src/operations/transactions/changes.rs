@@ -13,21 +13,21 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{RawError, ShardsOf};
 use felix_wire::extension::requests::{List, Reply, Text};
 use felix_wire::extension::transactions::{
-    ScheduleWrite, TransactionAbort, TransactionAdd, TransactionAnswer, TransactionCommit,
-    TransactionEnd, TransactionError, TransactionInit,
+    TransactionAbort, TransactionAdd, TransactionAnswer, TransactionCommit, TransactionEnd,
+    TransactionError, TransactionInit,
 };
 
 use crate::logs::coordinator::shard_of;
 use crate::logs::registry::spec::Spec;
 use crate::logs::transactions::not_coordinator;
+use crate::operations::caller::Caller;
 use crate::operations::client::{Client, StreamName};
+use crate::operations::kafka;
 use crate::operations::publish::records::producer_id;
 use crate::operations::transactions::calls::{Admitted, ThrottledReply};
 use crate::operations::transactions::{allow, caches, claims, error_of, failure, schedules};
-use crate::protocol::extensions::calls::Caller;
-use crate::protocol::extensions::kafka_groups;
 
-pub(super) async fn init(client: &Arc<Client>, request: &TransactionInit, caller: Caller) {
+pub(super) async fn init(client: &Arc<Client>, request: &TransactionInit, caller: impl Caller) {
     let limit_ms = client.shared.config.transaction_timeout_max_ms;
     if u64::from(request.timeout_ms) > limit_ms {
         return caller.answer(Ok(Reply::TransactionInit(TransactionAnswer {
@@ -47,12 +47,12 @@ pub(super) async fn init(client: &Arc<Client>, request: &TransactionInit, caller
     send(client, admitted, caller, Reply::TransactionInit).await;
 }
 
-pub(super) async fn abort(client: &Arc<Client>, request: &TransactionAbort, caller: Caller) {
+pub(super) async fn abort(client: &Arc<Client>, request: &TransactionAbort, caller: impl Caller) {
     let admitted = allow(client, request.id.as_str()).map(|id| Admitted::new(id, Call::Abort));
     send(client, admitted, caller, Reply::TransactionAbort).await;
 }
 
-pub(super) async fn add(client: &Arc<Client>, request: &TransactionAdd, caller: Caller) {
+pub(super) async fn add(client: &Arc<Client>, request: &TransactionAdd, caller: impl Caller) {
     let (id, mut participants) = match admit_add(client, request) {
         Ok(admitted) => admitted,
         Err(failure) => return caller.fail(failure),
@@ -124,7 +124,7 @@ fn admit_add(
         return Err(over_limit(Refused::TooManyParticipants.to_string()));
     }
     let group = request.group.as_ref();
-    let group = group.map(|it| kafka_groups::allow(client, it, Action::GroupConsume));
+    let group = group.map(|it| kafka::groups::allow(client, it, Action::GroupConsume));
     let offsets = group.transpose()?.map(|group| {
         Participant::new(
             ParticipantKind::Offsets,
@@ -160,41 +160,39 @@ async fn stream(
     Ok((participant, spec.shards))
 }
 
-pub(super) async fn end(client: &Arc<Client>, request: &TransactionEnd, caller: Caller) {
-    send(
-        client,
-        admit_end(client, request, &List::default()).await,
-        caller,
-        Reply::TransactionEnd,
-    )
-    .await;
-}
-
-pub(super) async fn commit(client: &Arc<Client>, request: TransactionCommit, caller: Caller) {
-    let end = TransactionEnd {
+pub(super) async fn end(client: &Arc<Client>, request: TransactionEnd, caller: impl Caller) {
+    let outcome = match request.commit {
+        true => Outcome::Commit,
+        false => Outcome::Abort,
+    };
+    let request = TransactionCommit {
         id: request.id,
         producer: request.producer,
         epoch: request.epoch,
-        commit: true,
         stamp: request.stamp,
         caches: request.caches,
         claims: request.claims,
+        schedules: List::default(),
     };
-    let admitted = admit_end(client, &end, &request.schedules).await;
+    let admitted = admit_end(client, &request, outcome).await;
+    send(client, admitted, caller, Reply::TransactionEnd).await;
+}
+
+pub(super) async fn commit(client: &Arc<Client>, request: &TransactionCommit, caller: impl Caller) {
+    let admitted = admit_end(client, request, Outcome::Commit).await;
     send(client, admitted, caller, Reply::TransactionCommit).await;
 }
 
 async fn admit_end(
     client: &Client,
-    request: &TransactionEnd,
-    scheduled: &List<ScheduleWrite>,
+    request: &TransactionCommit,
+    outcome: Outcome,
 ) -> Result<Admitted, Failure> {
     let id = allow(client, request.id.as_str())?;
     let mut writes = BTreeMap::new();
-    let mut outcome = Outcome::Abort;
-    if request.commit {
+    if outcome == Outcome::Commit {
         let bytes = request.caches.bytes_len().max(request.claims.bytes_len());
-        let bytes = bytes.max(scheduled.bytes_len());
+        let bytes = bytes.max(request.schedules.bytes_len());
         if bytes > WRITES_BYTES_MAX {
             return Err(over_limit(format!(
                 "the transaction has {bytes} bytes of cache writes, acknowledgements or schedules, but the limit is {WRITES_BYTES_MAX}; split it"
@@ -202,8 +200,7 @@ async fn admit_end(
         }
         caches::admit(client, &request.caches, &mut writes).await?;
         claims::admit(client, &request.claims, &mut writes).await?;
-        schedules::admit(client, scheduled, &mut writes).await?;
-        outcome = Outcome::Commit;
+        schedules::admit(client, &request.schedules, &mut writes).await?;
     }
     let call = Call::End {
         producer: producer(request.producer, request.epoch),
@@ -217,7 +214,7 @@ async fn admit_end(
 async fn send(
     client: &Arc<Client>,
     admitted: Result<Admitted, Failure>,
-    caller: Caller,
+    caller: impl Caller,
     reply: fn(TransactionAnswer) -> Reply,
 ) {
     let admitted = match admitted {

@@ -1,4 +1,4 @@
-//! Authorises and decodes the calls of Kafka groups, and passes them to each group's coordinator.
+//! Authorises the calls of Kafka groups, and passes them to each group's coordinator.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use felix_wire::extension::raw::{
     ConsumerHeartbeat, KafkaJoin, KafkaSync, RawError, ShareGet, StreamName,
 };
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
+use felix_wire::publish::Names;
 
 use super::access::{Group, NAME_BYTES_MAX, allow, check_member, may, no_coordinator};
 use super::answers::{Parked, held, not_held, refuse_join};
@@ -20,19 +21,23 @@ use super::pattern::{READS_MAX, resolve};
 use super::topics::Topics;
 use super::{describe, offsets, share};
 use crate::logs::coordinator::{CoordinatorShard, OPTIONS, shard_of};
+use crate::operations::caller::Caller;
 use crate::operations::client::Client;
+use crate::operations::families::{KafkaGroupCall, ManyGroupsCall, OneGroupCall};
 use crate::operations::groups::coordinators::{self, CoordinatorCall};
-use crate::protocol::extensions::calls::Caller;
-use crate::protocol::extensions::families::{KafkaGroupCall, ManyGroupsCall, OneGroupCall, Turn};
 
 /// The most assignment protocols that one join may offer. Clients offer only a handful, and the coordinator compares
 /// them in quadratic time.
 const PROTOCOLS_MAX: usize = 100;
 
 /// Submits the calls that were read together. Calls for one group keep their order.
-pub(crate) async fn calls(client: &Arc<Client>, turn: Turn<KafkaGroupCall>) {
-    for (call, caller) in turn.requests {
-        if let Err(failure) = client.check_tenant(turn.names.tenant()) {
+pub(crate) async fn submit(
+    client: &Arc<Client>,
+    names: &Names,
+    calls: Vec<(KafkaGroupCall, impl Caller)>,
+) {
+    for (call, caller) in calls {
+        if let Err(failure) = client.check_tenant(names.tenant()) {
             caller.fail(failure);
             continue;
         }
@@ -93,7 +98,7 @@ fn group_of<'a>(client: &Client, request: &'a OneGroupCall) -> (&'a Text, Action
     (group, Action::GroupConsume)
 }
 
-async fn across_groups(client: Arc<Client>, request: ManyGroupsCall, caller: Caller) {
+async fn across_groups(client: Arc<Client>, request: ManyGroupsCall, caller: impl Caller) {
     match request {
         ManyGroupsCall::KafkaDelete(request) => {
             offsets::delete(&client, &request.groups, caller).await;
@@ -118,13 +123,13 @@ async fn across_groups(client: Arc<Client>, request: ManyGroupsCall, caller: Cal
 }
 
 /// A call for one group.
-struct Call {
+struct Call<C> {
     id: GroupId,
     request: OneGroupCall,
-    caller: Caller,
+    caller: C,
 }
 
-impl CoordinatorCall for Call {
+impl<C: Caller> CoordinatorCall for Call<C> {
     async fn serve(self, client: &Client, coordinator: Arc<CoordinatorShard>) {
         let caller = self.caller;
         let group = Group {
@@ -221,7 +226,7 @@ fn classic(
     client: &Client,
     group: &Group,
     parked: Parked,
-    caller: Caller,
+    caller: impl Caller,
     input: impl FnOnce(felix_engine::Ticket) -> ClassicInput,
 ) {
     let Group {
@@ -249,7 +254,7 @@ fn classic(
     );
 }
 
-fn join(client: &Client, group: &Group, request: &KafkaJoin, caller: Caller) {
+fn join(client: &Client, group: &Group, request: &KafkaJoin, caller: impl Caller) {
     let long = [Some(&request.member), request.instance.as_ref()];
     let long = long.into_iter().flatten();
     if request.protocols.len() > PROTOCOLS_MAX
@@ -298,7 +303,7 @@ fn fresh_member(client: &Text) -> Result<String, Failure> {
     Ok(format!("{name}-{:032x}", u128::from_be_bytes(random)))
 }
 
-fn sync(client: &Client, group: &Group, request: &KafkaSync, caller: Caller) {
+fn sync(client: &Client, group: &Group, request: &KafkaSync, caller: impl Caller) {
     let shares = request.shares.iter().map(|share| {
         let assignment = bytes::Bytes::copy_from_slice(&share.assignment);
         (share.member.as_str().into(), assignment)
@@ -383,7 +388,7 @@ fn heartbeat(
     group: Group,
     request: &ConsumerHeartbeat,
     pattern: Option<&str>,
-    caller: Caller,
+    caller: impl Caller,
 ) {
     let reply: fn(_) -> WireReply = match pattern {
         Some(_) => WireReply::PatternHeartbeat,

@@ -94,3 +94,9 @@ pub(crate) fn unsettled(why: SettleRefused) -> Failure {
             .with_retry_after_ms(5_000),
     }
 }
+
+/// The error for an answer that belongs to another kind of request.
+pub(crate) fn mismatch() -> Failure {
+    let message = "the group's answer does not match the request";
+    Failure::new(Code::Internal, message)
+}
