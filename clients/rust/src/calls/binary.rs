@@ -162,7 +162,6 @@ impl Request for BinaryCall<'_> {
                 | Ask::TransactionDescribe(_)
                 | Ask::ShardProducers(_)
                 | Ask::HistoryDescribe(_)
-                | Ask::HistoryVerify(_)
                 | Ask::HistoryCheck(_)
                 | Ask::HistoryFaults(_)
                 | Ask::HistoryDiagnose(_)

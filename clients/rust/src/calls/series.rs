@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use felix_wire::error::Code;
 use felix_wire::extension::Extension;
 use felix_wire::extension::requests::{SERIES_UNKNOWN, WriteNumber};
 use parking_lot::Mutex;
@@ -32,7 +31,7 @@ struct SeriesState {
 
 #[derive(Clone, Copy, Debug)]
 enum Numbering {
-    /// The cluster takes no numbers. It may after an upgrade, so the client asks again at `probe_at`.
+    /// No broker is known to take numbers. The client asks again at `probe_at`.
     Off { probe_at: Instant },
     /// Sequences count microseconds, from `first_sequence` at `since`.
     On {
@@ -165,17 +164,14 @@ impl Series {
         let CallFailed::Refused(refused) = failed else {
             return false;
         };
-        let next = match (refused.reason.as_deref(), refused.number) {
-            // The usual cause is that this machine's clock differs from the cluster's.
-            (Some(SERIES_UNKNOWN), Some(sequence)) => Numbering::start(sequence),
-            // An older broker does not know the number's flag.
-            (Some("malformed"), _) => Numbering::off(),
-            _ if refused.code == Code::FeatureNotEnabled.name() => Numbering::off(),
-            _ => return false,
+        // The usual cause is that this machine's clock differs from the cluster's.
+        let (Some(SERIES_UNKNOWN), Some(sequence)) = (refused.reason.as_deref(), refused.number)
+        else {
+            return false;
         };
         let mut state = self.0.lock();
         if matches!(state.numbering, Numbering::On { id, .. } if id == refused_id) {
-            state.numbering = next;
+            state.numbering = Numbering::start(sequence);
         }
         true
     }

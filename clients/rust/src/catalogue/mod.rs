@@ -235,14 +235,7 @@ impl Client {
         request: A,
         how: CallOptions,
     ) -> Result<A::Reply, CallFailed> {
-        match Box::pin(self.inner.ask(names, request, how)).await {
-            Err(failed) if matches!(failed.code(), "unsupported" | "feature_not_enabled") => {
-                Err(CallFailed::Unsupported {
-                    feature: "queues, locks, patterns or managing streams and caches; upgrade it",
-                })
-            }
-            answer => answer,
-        }
+        Box::pin(self.inner.ask(names, request, how)).await
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::answer::{Lost, NotPublished, Waiter};
-use super::prepared::{Prepared, Purpose, Stamp, common_shard, has_several_keys};
+use super::prepared::{Prepared, Stamp, common_shard, has_several_keys};
 use super::{Ack, Published};
 use crate::address::Address;
 use crate::brokers::Brokers;
@@ -89,7 +89,9 @@ impl Client {
             let width = ask_width(&self.inner.brokers, &target).await?;
             shard = Some(common_shard(&records, width)?);
         }
-        let prepared = Prepared::new(records, shard, Purpose::Checked, &target, granted)?;
+        // Plain payloads go in a `publish_if`, which names their shard itself.
+        let is_rich = has_several_keys(&records) || records.iter().any(Record::is_rich);
+        let prepared = Prepared::new(records, shard.filter(|_| is_rich), &target, granted)?;
         if prepared.is_rich() {
             let brokers = &self.inner.brokers;
             let how = CallOptions::new(Repeat::Unapplied);

@@ -41,14 +41,6 @@ enum Form {
     Rich(Bytes),
 }
 
-/// The kind of publish that a batch is prepared for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    Plain,
-    /// An idempotent or conditional publish. It is a record batch only if it must be, because older brokers refuse that.
-    Checked,
-}
-
 /// The request id, ack mode and producer sequence with which a batch is sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
@@ -66,7 +58,6 @@ impl Prepared {
     pub(crate) fn new(
         records: Vec<Record>,
         shard: Option<u32>,
-        purpose: Purpose,
         target: &Names,
         granted: Granted,
     ) -> Result<Self, PublishFailed> {
@@ -89,7 +80,7 @@ impl Prepared {
         check_fits(bytes)?;
         let same_key = records.iter().all(|record| record.key == key);
         let rich = records.iter().any(Record::is_rich) || !same_key;
-        let prefers_rich = shard.is_some() && granted.records() && purpose == Purpose::Plain;
+        let prefers_rich = shard.is_some() && granted.records();
         let form = if rich || prefers_rich {
             if !granted.records() {
                 return Err(CallFailed::Unsupported { feature: "records" }.into());
@@ -436,8 +427,7 @@ mod tests {
                         }
                     });
                     let none = granted(Features::NONE, Extensions::NONE);
-                    let prepared =
-                        Prepared::new(many.collect(), None, Purpose::Plain, &target(), none);
+                    let prepared = Prepared::new(many.collect(), None, &target(), none);
                     let outgoing = Outgoing {
                         request: request.map(|(id, mode)| Request { id, ack: ack(mode) }),
                         producer,
@@ -459,27 +449,23 @@ mod tests {
 
     #[test]
     fn a_named_shard_needs_the_records_extension_or_explicit_shard() {
-        let form = |purpose, granted| {
+        let form = |granted| {
             let batch = vec![Record::new("a")];
-            Prepared::new(batch, Some(3), purpose, &target(), granted).map(|batch| batch.form)
+            Prepared::new(batch, Some(3), &target(), granted).map(|batch| batch.form)
         };
         let both = granted(Features::EXPLICIT_SHARD, records());
-        assert!(matches!(form(Purpose::Plain, both), Ok(Form::Rich(_))));
-        assert!(matches!(form(Purpose::Checked, both), Ok(Form::Json(_))));
+        assert!(matches!(form(both), Ok(Form::Rich(_))));
         let json = granted(Features::EXPLICIT_SHARD, Extensions::NONE);
-        assert!(matches!(form(Purpose::Plain, json), Ok(Form::Json(_))));
+        assert!(matches!(form(json), Ok(Form::Json(_))));
         let neither = granted(Features::NONE, Extensions::NONE);
-        assert_eq!(
-            form(Purpose::Plain, neither).unwrap_err().code(),
-            "unsupported"
-        );
+        assert_eq!(form(neither).unwrap_err().code(), "unsupported");
     }
 
     #[test]
     fn an_invalid_or_oversized_batch_is_refused_before_sending() {
         let prepare = |batch: Vec<Record>| {
             let all = granted(Features::ALL, records());
-            Prepared::new(batch, None, Purpose::Plain, &target(), all)
+            Prepared::new(batch, None, &target(), all)
                 .map(drop)
                 .map_err(|failed| failed.code().to_owned())
         };
@@ -504,10 +490,10 @@ mod tests {
     fn headers_need_the_extension() {
         let batch = || vec![Record::new("a").header("h", "v")];
         let none = granted(Features::ALL, Extensions::NONE);
-        let refused = Prepared::new(batch(), None, Purpose::Plain, &target(), none).unwrap_err();
+        let refused = Prepared::new(batch(), None, &target(), none).unwrap_err();
         assert_eq!(refused.code(), "unsupported");
         let all = granted(Features::ALL, records());
-        let rich = Prepared::new(batch(), None, Purpose::Plain, &target(), all).unwrap();
+        let rich = Prepared::new(batch(), None, &target(), all).unwrap();
         assert!(matches!(rich.form, Form::Rich(_)));
         let stamp = Stamp {
             request: Some((5, Ack::Batch)),

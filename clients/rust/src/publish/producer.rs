@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::Published;
 use super::lane::Batches;
-use super::prepared::{Prepared, Purpose, common_shard, has_several_keys};
+use super::prepared::{Prepared, common_shard, has_several_keys};
 use super::publisher::Receipt;
 use super::sender::{Destination, Sender};
 use crate::calls::{ShardChoice, Width, answer, ask_width, next_request_id};
@@ -138,7 +138,7 @@ impl IdempotentProducer {
         {
             named = Some(shared.next_keyless_shard());
         }
-        let prepared = Prepared::new(records, named, Purpose::Checked, &shared.to.stream, granted)?;
+        let prepared = Prepared::new(records, named, &shared.to.stream, granted)?;
         let shard = match prepared.shard() {
             ShardChoice::Index(shard) => shard,
             ShardChoice::Key(None) => 0,

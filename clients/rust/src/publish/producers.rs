@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::Published;
 use super::lane::Batches;
-use super::prepared::{Prepared, Purpose, has_several_keys};
+use super::prepared::{Prepared, has_several_keys};
 use super::publisher::Receipt;
 use super::sender::{Destination, Place, Sender, temporary_id};
 use crate::backoff;
@@ -65,9 +65,7 @@ impl OwnProducer {
     ) -> Result<Receipt, PublishFailed> {
         let place = self.to.enter(Batches::Independent).await?;
         if let Some(shard) = named {
-            return self
-                .send_to(shard, named, records, Purpose::Plain, place)
-                .await;
+            return self.send_to(shard, named, records, place).await;
         }
         let width = self.width().await?;
         let key = records.first().and_then(|record| record.key.as_deref());
@@ -75,8 +73,7 @@ impl OwnProducer {
         // The broker sends a numbered batch without a key to shard 0.
         let is_spread = key.is_none() && shard > 0 && !has_several_keys(&records);
         let named = is_spread.then_some(shard);
-        self.send_to(shard, named, records, Purpose::Plain, place)
-            .await
+        self.send_to(shard, named, records, place).await
     }
 
     /// Runs a conditional publish in its turn among the publishes to the shard `named`, or else to that of `key`.
@@ -114,7 +111,7 @@ impl OwnProducer {
         let shard = self.choose_shard(self.to.width().await?, record.key.as_deref());
         // If the stream has just got more shards, the broker would choose another one for a key.
         let named = (record.key.is_some() || shard > 0).then_some(shard);
-        let sent = self.send_to(shard, named, vec![record], Purpose::Checked, place);
+        let sent = self.send_to(shard, named, vec![record], place);
         Ok((shard, sent.await?))
     }
 
@@ -123,7 +120,6 @@ impl OwnProducer {
         shard: u32,
         named: Option<u32>,
         records: Vec<Record>,
-        purpose: Purpose,
         place: Place<'_>,
     ) -> Result<Receipt, PublishFailed> {
         let connecting = self.to.brokers.pipe(self.to.slot);
@@ -132,7 +128,7 @@ impl OwnProducer {
             .connected(Batches::Independent, connecting)
             .await?
             .granted();
-        let prepared = Prepared::new(records, named, purpose, &self.to.stream, granted)?;
+        let prepared = Prepared::new(records, named, &self.to.stream, granted)?;
         self.sender(shard).send(prepared, place).await
     }
 

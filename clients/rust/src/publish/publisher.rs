@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::answer::{Lost, NotPublished, Outcome, Waiter};
 use super::pipe::Pipe;
-use super::prepared::{Prepared, Purpose, Stamp};
+use super::prepared::{Prepared, Stamp};
 use super::{Ack, Published};
 use crate::calls::Lease;
 use crate::client::{Client, Inner};
@@ -178,13 +178,7 @@ impl Publisher {
             return Box::pin(stream.send(records, self.shard)).await;
         }
         let pipe = self.pipe().await?;
-        let prepared = Prepared::new(
-            records,
-            self.shard,
-            Purpose::Plain,
-            &self.target,
-            pipe.granted(),
-        )?;
+        let prepared = Prepared::new(records, self.shard, &self.target, pipe.granted())?;
         self.submit(prepared).await
     }
 

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::calls::Repeat;
 use crate::error::CallFailed;
+use crate::keyed::unsendable;
 
 /// Added to the request timeout of calls that wait for the store.
 const STORE_PATIENCE: Duration = Duration::from_secs(30);
@@ -49,8 +50,8 @@ impl RawStream {
         &self,
         request: HistoryVerify,
     ) -> Result<HistoryVerified, CallFailed> {
-        self.ask_about_history(request.shard, request, Repeat::Unapplied, VERIFY_PATIENCE)
-            .await
+        let found = self.history_faults(request.into()).await?;
+        found.try_into().map_err(unsendable)
     }
 
     /// Lists the known faults of a shard's objects, or checks the next few objects, which needs `stream.manage`.

@@ -1,4 +1,4 @@
-//! Commits a transaction in three round trips: one `Add`, the appends of all shards at once, and one `End`.
+//! Commits a transaction in three round trips: one `Add`, the appends of all shards at once, and one `Commit`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::limits::METADATA_TTL;
 use crate::publish::batch_with;
 use crate::raw::transactions::{
     CacheWrite, ClaimsOf, ScheduleWrite, TransactionAdd, TransactionAnswer, TransactionAppend,
-    TransactionCommit, TransactionDescribe, TransactionEnd, TransactionError, TransactionInit,
+    TransactionCommit, TransactionDescribe, TransactionError, TransactionInit,
 };
 use crate::raw::{Coordinated, List, Raw, RawError, ShardsOf};
 use crate::record::Record;
@@ -460,33 +460,20 @@ impl Commit<'_> {
         Err(TransactionFailed::OutcomeUnknown(why))
     }
 
-    /// Sends the commit once, because [`Pending`] must see the result of every attempt. Older brokers know only the call
-    /// without schedules.
+    /// Sends the commit once, because [`Pending`] must see the result of every attempt.
     async fn send_commit(
         &self,
         plan: &Plan,
         producer: ProducerEpoch,
         stamp: Stamp,
     ) -> Result<TransactionAnswer, CallFailed> {
-        let end = TransactionEnd {
+        let commit = TransactionCommit {
             id: self.session.id.clone(),
             producer: producer.id.0,
             epoch: producer.epoch,
-            commit: true,
             stamp: Some(stamp.into()),
             caches: plan.caches.clone(),
             claims: plan.claims.clone(),
-        };
-        if plan.schedules.is_empty() {
-            return self.raw.ask_coordinator(end, Repeat::Never).await;
-        }
-        let commit = TransactionCommit {
-            id: end.id,
-            producer: end.producer,
-            epoch: end.epoch,
-            stamp: end.stamp,
-            caches: end.caches,
-            claims: end.claims,
             schedules: plan.schedules.clone(),
         };
         self.raw.ask_coordinator(commit, Repeat::Never).await

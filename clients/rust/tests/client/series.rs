@@ -153,25 +153,6 @@ async fn a_refused_first_attempt_gets_a_new_series_on_the_shards_clock_and_then_
 }
 
 #[tokio::test]
-async fn a_write_goes_without_its_number_to_a_broker_that_takes_none() {
-    let older = Failure::new(Code::InvalidRequest, "flags").with_reason("malformed");
-    for refusal in [older, Failure::new(Code::FeatureNotEnabled, "not yet")] {
-        let broker = FakeBroker::start();
-        let (client, conn, _pipe) = broker.calling(broker.builder()).await;
-        let cache = client.cache("c").unwrap();
-        let answer = async {
-            let mut line = conn.line().await;
-            let (id, _) = line.call().await;
-            line.refuse(id, refusal).await;
-            assert_eq!(store(&mut line).await, None);
-            line
-        };
-        let (stored, _line) = tokio::join!(cache.put("a", "b"), answer);
-        assert_eq!(stored.unwrap(), Some(9));
-    }
-}
-
-#[tokio::test]
 async fn a_client_that_connected_before_an_upgrade_was_finalized_starts_to_number_its_writes() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling_without_series().await;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use felix_client::raw::transactions::{
-    CacheWrite, Stamp, TransactionAdd, TransactionAnswer, TransactionAppend, TransactionEnd,
+    CacheWrite, Stamp, TransactionAdd, TransactionAnswer, TransactionAppend, TransactionCommit,
     TransactionError, TransactionGot, TransactionInit, TransactionListed, TransactionListing,
 };
 use felix_client::raw::{List, RawAppended};
@@ -76,12 +76,12 @@ impl Coordinator {
         append
     }
 
-    async fn end(&mut self, error: Option<TransactionError>, at: u64) -> TransactionEnd {
-        let (id, Ask::TransactionEnd(end)) = self.0.call().await else {
+    async fn end(&mut self, error: Option<TransactionError>, at: u64) -> TransactionCommit {
+        let (id, Ask::TransactionCommit(end)) = self.0.call().await else {
             panic!("not an end")
         };
         self.0
-            .reply(id, Reply::TransactionEnd(answer(error, at)))
+            .reply(id, Reply::TransactionCommit(answer(error, at)))
             .await;
         end
     }
@@ -118,7 +118,7 @@ impl Coordinator {
         self.init(None, 0).await;
         self.add(None, 10).await;
         let lost = self.refuse(Code::LeadershipLost).await;
-        assert!(matches!(lost, Ask::TransactionEnd(_)), "{lost:?}");
+        assert!(matches!(lost, Ask::TransactionCommit(_)), "{lost:?}");
     }
 }
 
@@ -334,7 +334,7 @@ async fn a_commit_that_is_never_answered_ends_as_outcome_unknown() {
     let serve = async {
         let mut broker = Coordinator(conn.line().await);
         broker.lose_commit().await;
-        while matches!(broker.0.call().await, (_, Ask::TransactionEnd(_))) {}
+        while matches!(broker.0.call().await, (_, Ask::TransactionCommit(_))) {}
         broker
     };
     let transactions = client.transactions().timeout(Duration::from_secs(2));
