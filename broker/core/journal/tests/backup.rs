@@ -125,3 +125,29 @@ fn a_copy_that_compaction_overtakes_still_has_every_key() {
         keyed::read(&reader, "the log")
     );
 }
+
+#[test]
+fn a_restored_cache_keeps_its_records_and_continues_at_the_time_of_each_restore() {
+    const NOW: TimeMs = TimeMs(1_800_000_000_000);
+    let (disk, log) = filled();
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    let mut from = Path::new("/backup").to_owned();
+    backup::copy(&log.reader(), &disk, &from, Offset::MAX).unwrap();
+    // The second restore finds a log that ends in a gap, and the third has a clock that is behind.
+    for (name, now) in [("/first", NOW), ("/second", NOW.plus(1)), ("/third", NOW)] {
+        backup::restore(&shared, &from, Path::new(name), Offset::MAX).unwrap();
+        from = name.into();
+        backup::skip_versions(&disk, &from, now).unwrap();
+        assert_eq!(inspect(&disk, &from).unwrap().verdict, Verdict::Clean);
+    }
+
+    let (mut restored, recovered) = Log::open(shared, &from, small()).unwrap();
+    let next = NOW.plus(1).0 * 1_000;
+    assert_eq!(recovered.end, Offset(next));
+    assert_eq!(restored.reader().tombstone_floor(), Offset(next));
+    restored.append(&[batch(next, 3)]).unwrap();
+    restored.sync().unwrap();
+    let records = keyed::read(&restored.reader(), "restored");
+    let offsets = Vec::from_iter(records.into_keys());
+    assert_eq!(offsets, Vec::from_iter((0..90).chain(next..next + 3)));
+}

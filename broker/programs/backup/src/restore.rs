@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use felix_journal::data_dir::RESTORED_SHARE;
-use felix_journal::{RealDisk, durable};
+use felix_journal::{RealDisk, backup, durable};
 use felix_meta::backup::{HISTORY_LIST, RESTORE_PLAN, RestorePlan};
 use felix_meta::{ResourceId, Share, Shares};
+use felix_model::TimeMs;
 use felix_store::OWNER;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
@@ -201,6 +202,7 @@ impl Backup {
             check_logs(part, unpacked.directory.path(), Some(&to)).await?;
             lists.extend(unpacked.lists);
         }
+        skip_cache_versions(&to)?;
         if let Some(store) = store {
             self.parts.begin(Phase::RestoringHistory);
             store.fill(&to, &lists).await?;
@@ -290,6 +292,15 @@ async fn claim(store: Option<&NewStore<'_>>) -> Result<Option<(String, String)>,
         Some(store) => store.claim().await.map(|it| Some((it.url, it.owner))),
         None => Ok(None),
     }
+}
+
+/// Makes the caches in a restored broker's directory continue above every version that they have given out.
+///
+/// # Errors
+/// A file cannot be read or written.
+pub fn skip_cache_versions(broker: &Path) -> Result<(), Failure> {
+    let skipped = backup::skip_cache_versions(&RealDisk, broker, TimeMs(felix_process::unix_ms()));
+    Ok(skipped.map_err(io::Error::other)?)
 }
 
 /// Leaves a plan in a control plane's data directory.

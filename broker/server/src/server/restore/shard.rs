@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use felix_journal::backup::tree;
+use felix_journal::backup::{skip_versions, tree};
 use felix_journal::{data_dir, durable};
 use felix_meta::ResourceId;
 use felix_meta::backup::ShardUpload;
@@ -68,8 +68,12 @@ fn install(
     }
     let checked = unpacked.beside("checked");
     tree::read(&source, &[""], Some(&checked), &|_| ())?;
+    let log = checked.join("data");
     if let Some(start) = wanted.start {
-        log_start::store(disk, &checked.join("log"), start, &[])?;
+        log_start::store(disk, &log, start, &[])?;
+    }
+    if matches!(wanted.resource, ResourceId::Cache(_)) {
+        skip_versions(disk, &log, crate::clock::now())?;
     }
     let resource = target.parent().unwrap_or(&target);
     store.journal.claim_spelling(&target)?;
