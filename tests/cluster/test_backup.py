@@ -1,6 +1,5 @@
 """Backups of a single node: they restore, they are checked, and their positions lie within their records."""
 
-import http.server
 import json
 import os
 import shutil
@@ -14,7 +13,15 @@ from concurrent.futures import ThreadPoolExecutor
 import confluent_kafka as kafka
 import pytest
 
-from cluster.backups import history_of, only, post_to_broker, publish_history, restart_from_backup
+from cluster.backups import (
+    history_of,
+    only,
+    post_to_broker,
+    publish_history,
+    restart_from_backup,
+    shards_through,
+    take_step,
+)
 from cluster.disks import small_disk
 from cluster.open_transactions import begin, producer_of
 from rig.kafka.protocol import Member, Partition, batch
@@ -112,14 +119,11 @@ def test_a_history_store_is_refused_for_a_backup_that_has_none(shared_single, ba
     assert not (tmp_path / "new").exists()
 
 
-def test_a_backup_of_a_frozen_node_says_that_it_still_runs(single, backup):
+def test_a_backup_of_a_frozen_node_fails_as_unavailable(single, backup):
     pause(single.dev)
-    command = ["timeout", str(PATIENCE), single.felixctl, "backup", backup]
-    with subprocess.Popen(command, env={"HOME": single.home}, stderr=subprocess.PIPE, text=True) as running:
-        line = running.stderr.readline()
-        single.dev.send_signal(signal.SIGCONT)
-        assert "still running after" in line
-        assert running.wait() == 0
+    failed = single.attempt("backup", backup)
+    single.dev.send_signal(signal.SIGCONT)
+    assert failed.returncode == 5 and not backup.exists(), failed
 
 
 @pytest.mark.long
@@ -156,7 +160,7 @@ def test_history_is_restored_into_a_new_store_and_a_gap_only_if_the_loss_is_acce
     single.run("pub", "events", "new")
     key, thin = single.home / "key", single.home / "thin"
     key.write_text(os.urandom(32).hex())
-    assert "with its history" in single.run("backup", backup, "--key-file", key, "--keep", "1")
+    single.run("backup", backup, "--key-file", key, "--keep", "1")
     assert "pieces of history" in single.attempt("backup", thin, "--without-history", timeout="60s").stderr
     (full,) = single.json("backup", "ls", backup)["items"]
     single.run("backup", "verify", full["location"], "--key-file", key)
@@ -168,7 +172,6 @@ def test_history_is_restored_into_a_new_store_and_a_gap_only_if_the_loss_is_acce
 
     assert single.attempt(*restore("history", thin), timeout="60s").returncode == 7
     assert single.attempt(*restore("history", thin, "--dry-run"), timeout="60s").returncode == 7
-    assert "another kind" in single.attempt("cluster", "restore", thin, "--dry-run", timeout="60s").stderr
     shutil.rmtree(single.home / "history")
     assert "history_lost" in single.attempt(*restore("lossy", thin), timeout="60s").stderr
 
@@ -225,13 +228,29 @@ def test_a_missing_manifest_fails_a_backup_like_a_missing_piece(start, backup, c
     assert failed.returncode == 1 and "history_missing" in failed.stderr and ".manifest" in failed.stderr, failed
 
 
-def test_a_restore_reports_the_history_that_it_restored(single, backup):
-    publish_history(single)
+def test_versions_and_fencing_tokens_rise_across_restores(single, backup):
+    def version(cache, key):
+        return single.json("cache", "get", cache, key)["version"]
+
+    def new_versions():
+        for cache in caches:
+            for value in "abc":
+                single.run("cache", "put", cache, "new", value)
+        return [version(cache, "new") for cache in caches]
+
+    caches = ["used", "empty"]
+    for cache in caches:
+        single.run("cache", "create", cache)
+    single.run("cache", "put", "used", "old", "value")
+    old = version("used", "old")
     single.run("backup", backup)
-    restore = ["restore", backup, "--data-dir", single.home / "new", "--history-store", single.home / "store"]
-    assert single.run(*restore, "--dry-run").endswith("B of history\n")
-    report = single.run(*restore)
-    assert f"of history, which is now in {single.home}/store" in report and "holds 0 B" not in report
+    given = new_versions()
+
+    for _ in range(2):
+        restart_from_backup(single, backup)
+        assert version("used", "old") == old
+        earlier, given = given, new_versions()
+        assert max(earlier) < min(given) and max(given) < 2**53
 
 
 def test_a_dry_run_lists_its_warnings_in_json(single, backup):
@@ -243,35 +262,46 @@ def test_a_dry_run_lists_its_warnings_in_json(single, backup):
     assert single.json(*dry_run, "--history-store", single.home / "store")["warnings"] == []
 
 
-def test_only_a_token_that_may_take_a_backup_copies_or_holds_the_logs(shared_single, tmp_path):
+def test_only_a_token_that_may_take_a_backup_copies_or_holds_the_logs(shared_single):
     def token_for(permission):
         wanted = {"principal": "p:dev", "audience": "felix-controlplane", "requested": [], "permissions": [permission]}
         return shared_single.bootstrap("dev", "dev-token", wanted)["felix_token"]
 
-    copy = tmp_path / "copy"
-    for path in f"/backup?to={copy}", "/backup/step?backup=7&step=hold":
+    shard = {"resource": "stream:dev/default/orders", "shard": 0}
+    for path, body in ("/v1/backup/shard", shard), ("/v1/backup/step", {"backup": 7, "step": "hold"}):
         for token, status in (("", 401), ("nonsense", 401), (token_for("node.view:cluster:*"), 403)):
             with pytest.raises(urllib.error.HTTPError) as refused:
-                post_to_broker(shared_single, path, token)
+                post_to_broker(shared_single, path, body, token)
             assert refused.value.code == status
-    assert not copy.exists()
-    post_to_broker(shared_single, f"/backup?to={copy}", token_for("node.manage:cluster:*"))
-    assert any(copy.iterdir())
+    assert b"orders@" in post_to_broker(shared_single, "/v1/backup/shard", shard, token_for("node.manage:cluster:*"))
+
+
+def test_a_brokers_token_backs_up_a_single_node_on_its_machine_without_a_certificate(single, backup, tmp_path):
+    single.run("pub", "orders", "record")
+    rights = ["--permission", "node.view:cluster:*", "--permission", "node.manage:cluster:*"]
+    token = single.run("token", "mint", "--data-dir", single.data, "--audience", "felix-controlplane", *rights).strip()
+    environment = {
+        "HOME": tmp_path / "nobody",
+        "FELIX_AUTH_TENANT": "dev",
+        "FELIX_CONTROLPLANE_URL": single.controlplane_url,
+        "FELIX_CONTROLPLANE_TOKEN": token,
+        "FELIX_BROKER_ADMIN_URL": single.brokers["dev"].admin_url,
+    }
+    subprocess.run([single.felixctl, "backup", backup], env=environment, check=True)
+    restart_from_backup(single, backup)
+    assert single.read("orders") == ["record"]
 
 
 def test_no_object_is_deleted_while_a_backup_holds_the_logs(single):
-    def step(name):
-        post_to_broker(single, f"/backup/step?backup=7&step={name}")
-
     piece = publish_history(single)
-    step("hold")
+    take_step(single, "hold")
     single.run("stream", "purge", "events", "--yes")
     until(lambda: nothing(history_of(single)["remote_bytes"]), "the round that drops the piece")
     # Deletions come between two rounds.
     single.run("pub", "events", "new")
     until(lambda: history_of(single)["remote_bytes"], "the next round")
     assert piece.exists()
-    step("release")
+    take_step(single, "release")
     until(lambda: not piece.exists(), "the deletion")
 
 
@@ -291,17 +321,9 @@ def test_a_node_whose_files_were_replaced_by_a_copy_pauses_deletion(single, back
 
 
 def test_a_killed_backup_or_restore_can_be_repeated_and_leaves_nothing_behind(single, backup):
-    class Killer(http.server.BaseHTTPRequestHandler):
-        """Passes requests to the broker, and kills the backup once the shards are copied."""
-
-        def do_POST(self):
-            report = post_to_broker(single, self.path)
-            if "/step" not in self.path:
-                return killed.kill()
-            self.send_response(200)
-            self.send_header("content-type", "application/json")
-            self.end_headers()
-            self.wfile.write(report)
+    def kill(archive):
+        killed.kill()
+        return 200, archive
 
     single.run("pub", "orders", "record")
     key, temporary = single.home / "key", single.home / "tmp"
@@ -309,22 +331,17 @@ def test_a_killed_backup_or_restore_can_be_repeated_and_leaves_nothing_behind(si
     temporary.mkdir()
     command = [single.felixctl, "backup", backup, "--key-file", key]
     environment = {"HOME": single.home, "TMPDIR": temporary}
-    with http.server.HTTPServer(("127.0.0.1", 0), Killer) as proxy:
-        killed = subprocess.Popen(
-            [*command, f"--broker-admin-url=http://127.0.0.1:{proxy.server_port}"], env=environment
-        )
-        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+    with shards_through(single, kill) as option:
+        killed = subprocess.Popen([*command, option], env=environment)
         killed.wait(PATIENCE)
-        proxy.shutdown()
-    assert list(temporary.rglob("*.log"))
     assert "unfinished" in single.run("backup", "ls", backup)
 
     subprocess.run(command, env=environment, check=True)
-    assert sorted(entry.name for entry in backup.iterdir()) == ["cluster-backup.json", "files.tar"]
+    assert [entry.name for entry in backup.iterdir() if entry.suffix != ".tar"] == ["cluster-backup.json"]
     assert not list(temporary.iterdir())
     # A killed restore leaves this directory.
     volume = single.home / "volume"
-    (volume / ".restoring/broker").mkdir(parents=True)
+    (volume / "restoring/restored").mkdir(parents=True)
     single.run("restore", backup, "--key-file", key, "--data-dir", volume)
     assert sorted(entry.name for entry in volume.iterdir()) == ["broker", "controlplane"]
 
@@ -334,9 +351,9 @@ def test_keep_makes_room_on_a_disk_that_a_killed_backup_has_filled(single, backu
     single.cleanup.enter_context(small_disk(backup, 16))
     killed = backup / "felix-2001-01-01T00-00-00.000Z"
     killed.mkdir()
-    (killed / "unfinished").write_text("Node 1")
+    (killed / "unfinished").write_text("Cluster 1")
     with pytest.raises(OSError):
-        (killed / "files.tar").write_bytes(bytes(16 << 20))
+        (killed / "ledger.tar").write_bytes(bytes(16 << 20))
     single.stop_all()
     # Only a node that starts after the mount sees it.
     single.start_all()
@@ -376,27 +393,7 @@ def test_a_node_with_a_damaged_identity_is_restored_onto_a_new_volume(single, ba
     assert single.run("read", "orders") == "record\n"
 
 
-def test_a_backup_that_lost_part_of_itself_is_not_restored(single, backup):
-    single.run("commit", "orders", "order-7", "paid", "--put", "status=paid")
-    single.run("group", "poll", "orders", "workers", "--wait", "60s", "--ack")
-    single.run("backup", backup)
-    for damage in (
-        lambda shard: flip(only(shard, "group/*.log"), -1),
-        # The generation of a batch, which its checksum leaves out.
-        lambda shard: flip(only(shard, "data/*.log"), 15),
-        lambda shard: only(shard, "group/*.log").unlink(),
-        lambda shard: shutil.rmtree(shard / "group"),
-        lambda shard: (shard / "commits").unlink(),
-    ):
-        damaged, restored = single.home / "damaged", single.home / "restored"
-        shutil.copytree(backup, damaged)
-        damage(only(damaged, "broker/streams/*/*/orders@*/0"))
-        refused = single.attempt("restore", damaged, "--data-dir", restored, timeout="60s")
-        assert refused.returncode == 1 and "orders@" in refused.stderr, refused
-        assert not restored.exists()
-        shutil.rmtree(damaged)
-
-
+@pytest.mark.long
 @pytest.mark.parametrize("log", ["data", "group"])
 def test_a_backup_fails_rather_than_leave_out_a_damaged_log(single, backup, log):
     for _ in range(3):
@@ -407,30 +404,15 @@ def test_a_backup_fails_rather_than_leave_out_a_damaged_log(single, backup, log)
     single.start_all()
     refused = single.attempt("backup", backup, timeout="60s")
     assert refused.returncode != 0 and "orders" in refused.stderr, refused
-    assert "remove the directory" in refused.stderr
-    assert not (backup / "backup.json").exists()
+    assert not (backup / "cluster-backup.json").exists()
 
 
 def test_a_backup_that_was_written_wrongly_is_not_reported_as_good(single, backup):
-    class BadDisk(http.server.BaseHTTPRequestHandler):
-        """Passes the request to the broker, and damages the copy before it answers."""
-
-        def do_POST(self):
-            report = post_to_broker(single, self.path)
-            flip(only(backup, "broker/streams/*/*/orders@*/0/data/*.log"), -1)
-            self.send_response(200)
-            self.send_header("content-type", "application/json")
-            self.end_headers()
-            self.wfile.write(report)
-
-    single.run("pub", "orders", "record")
-    with http.server.HTTPServer(("127.0.0.1", 0), BadDisk) as proxy:
-        threading.Thread(target=proxy.handle_request, daemon=True).start()
-        refused = single.attempt(
-            "backup", backup, "--broker-admin-url", f"http://127.0.0.1:{proxy.server_port}", timeout="60s"
-        )
+    single.run("pub", "orders", "precious")
+    with shards_through(single, lambda archive: (200, archive.replace(b"precious", b"previous"))) as option:
+        refused = single.attempt("backup", backup, option, timeout="60s")
     assert refused.returncode == 1 and "orders@" in refused.stderr, refused
-    assert not (backup / "backup.json").exists()
+    assert not (backup / "cluster-backup.json").exists()
 
 
 def test_a_restore_aborts_the_open_transaction_with_its_offsets(single, backup):

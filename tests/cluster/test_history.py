@@ -1,19 +1,17 @@
 """History in a directory store, with full disks and beside a backup."""
 
 import contextlib
-import http.server
 import json
 import os
 import re
 import shutil
 import subprocess
-import threading
 import urllib.error
 import urllib.request
 
 import pytest
 
-from cluster.backups import history_of, post_to_broker, publish_history
+from cluster.backups import history_of, publish_history, shards_through, take_step
 from cluster.disks import DISK_MIB, MIB, fill_with_records, move_to_small_disk, records
 from cluster.open_transactions import begin, producer_of
 from rig.waiting import PATIENCE, nothing, until
@@ -30,7 +28,7 @@ def alone(small_single):
 def hold(node, step):
     """Takes or renews a backup's hold. Returns whether the broker has it."""
     try:
-        post_to_broker(node, f"/backup/step?backup=7&step={step}")
+        take_step(node, step)
     except urllib.error.HTTPError as refusal:
         assert "no longer holds" in refusal.read().decode()
         return False
@@ -195,54 +193,24 @@ def test_full_disks_drop_no_record_while_the_store_is_down_and_empty_once_it_is_
     assert [one for one in found if one != "more"] == stored + later
 
 
-def test_a_backup_fails_if_a_store_is_named_between_its_shards_and_its_catalogue(single, backup):
-    class NamesStore(http.server.BaseHTTPRequestHandler):
-        """Passes the request to the broker, and names a store before it answers."""
+def test_a_backup_starts_over_if_a_store_is_named_between_its_shards_and_its_catalogue(single, backup):
+    def name_store(archive):
+        if stores:
+            single.run("history", "set", stores.pop())
+        return 200, archive
 
-        def do_POST(self):
-            report = post_to_broker(single, self.path)
-            single.run("history", "set", single.home / "history")
-            self.send_response(200)
-            self.send_header("content-type", "application/json")
-            self.end_headers()
-            self.wfile.write(report)
-
-    with http.server.HTTPServer(("127.0.0.1", 0), NamesStore) as proxy:
-        threading.Thread(target=proxy.handle_request, daemon=True).start()
-        refused = single.attempt(
-            "backup", backup, "--broker-admin-url", f"http://127.0.0.1:{proxy.server_port}", timeout="60s"
-        )
-    assert refused.returncode == 1 and "changed during the backup" in refused.stderr, refused
-    assert not (backup / "backup.json").exists()
+    stores = [single.home / "history"]
+    with shards_through(single, name_store) as option:
+        done = single.attempt("backup", backup, option, timeout="60s")
+    assert done.returncode == 0 and "the history store changed" in done.stderr, done
+    assert "history" in json.loads((backup / "cluster-backup.json").read_text())
 
 
 def test_a_backup_says_that_it_waits_for_the_store_and_tries_again(single, backup):
-    class Outage(http.server.BaseHTTPRequestHandler):
-        """Passes requests to the broker, but reports an outage after the first copy."""
-
-        def do_POST(self):
-            status, report = 200, post_to_broker(single, self.path)
-            if "/step" not in self.path and refusals:
-                status, report = 409, json.dumps(refusals.pop()).encode()
-            self.send_response(status)
-            self.send_header("content-type", "application/json")
-            self.end_headers()
-            self.wfile.write(report)
-
-    refusals = [{"code": "store_unavailable", "message": "the store is down", "request_id": None}]
-    with http.server.HTTPServer(("127.0.0.1", 0), Outage) as proxy:
-        threading.Thread(target=proxy.serve_forever, daemon=True).start()
-        single.cleanup.callback(proxy.shutdown)
-        done = single.attempt(
-            "backup",
-            backup,
-            "--keep",
-            "1",
-            "--broker-admin-url",
-            f"http://127.0.0.1:{proxy.server_port}",
-            timeout="60s",
-        )
-    assert done.returncode == 0 and "the store is down; still trying" in done.stderr, done
+    refusals = [(503, json.dumps({"code": "unavailable", "message": "the store is down"}).encode())]
+    with shards_through(single, lambda archive: refusals.pop() if refusals else (200, archive)) as option:
+        done = single.attempt("backup", backup, "--keep", "1", option, timeout="60s")
+    assert done.returncode == 0 and "the store is down; retrying" in done.stderr, done
 
 
 @pytest.mark.long
@@ -259,9 +227,8 @@ def test_a_backup_outlasts_an_outage_while_the_node_needs_a_manifest(single, bac
         subprocess.Popen(command, env={"HOME": single.home}, stderr=subprocess.PIPE, text=True)
     )
     single.cleanup.callback(running.kill)
-    for _ in range(2):
-        line = running.stderr.readline()
-        assert "the store is unavailable" in line and "still trying" in line, line
+    line = running.stderr.readline()
+    assert "the store is unavailable" in line and "retrying" in line, line
     folder.unlink()
     away.rename(folder)
     assert running.wait(PATIENCE) == 0

@@ -407,3 +407,38 @@ def test_the_dry_run_of_a_single_node_predicts_retention(single, backup):
     single.run("backup", backup)
     printed = single.run("restore", backup, "--data-dir", single.home / "new", "--dry-run")
     assert "would remove 2 of its 2 records" in printed
+
+
+def test_a_single_node_restores_one_stream_and_one_cache(single, backup):
+    single.create_stream(name="invoices", shards=2)
+    single.publish("invoices", ["a", "b", "c"])
+    single.run("cache", "put", "config", "theme", "dark")
+    before = records(single, "invoices")
+    single.run("backup", backup)
+    single.run("stream", "rm", "invoices", "--yes")
+
+    single.run("stream", "restore", "invoices", "--from", backup)
+    single.run("cache", "restore", "config", "--from", backup, "--as", "earlier")
+    assert records(single, "invoices") == before
+    assert single.run("cache", "get", "earlier", "theme").strip() == "dark"
+
+
+def test_every_copy_of_a_restored_cache_gives_out_versions_above_the_lost_ones(cluster, backup):
+    def put(key):
+        cluster.run("cache", "put", "leases", key, "value")
+        return cluster.json("cache", "get", "leases", key)["version"]
+
+    cluster.run("cache", "create", "leases", "--replication", 3)
+    kept = put("kept")
+    cluster.run("cluster", "backup", backup)
+    lost = max(put("lost") for _ in range(5))
+    cluster.run("cache", "rm", "leases", "--yes")
+    cluster.run("cache", "restore", "leases", "--from", backup)
+    first = put("first")
+    await_copies(cluster, "leases", "cache")
+
+    (shard,) = cluster.assignments("leases", "cache")
+    cluster.kill(shard["leader"])
+    until(lambda: cluster.attempt("cache", "get", "leases", "kept").returncode == 0, "another leader")
+    assert [cluster.json("cache", "get", "leases", key)["version"] for key in ("kept", "first")] == [kept, first]
+    assert lost < first < put("second") < 2**53

@@ -6,11 +6,13 @@ The keys in the archives are those of throwaway nodes.
 import contextlib
 import gzip
 import json
+import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
-from compat.release import RELEASES
+from compat.release import LAST_RELEASE, RELEASES
 from compat.released_data import CLUSTER, SINGLE_NODE, Client, await_migrated_rules, differences, unpack
 from rig import faketime
 from rig.cluster import Cluster
@@ -48,12 +50,10 @@ def test_a_recurring_schedule_without_a_recorded_owner_keeps_running(start, tmp_
     cluster = start(3, variables=clock)
     cluster.environment |= clock
     cluster.await_shards()
-    cluster.run("cluster", "finalize")
     [schedule] = [it for it in cluster.json("schedule", "ls", "jobs")["items"] if it["id"] == "leap-day"]
     assert not schedule.get("added_by") and not schedule.get("suspended"), schedule
     assert "report" not in cluster.read("jobs")
-    # The shard refuses until it hears that the upgrade is finalized.
-    until(lambda: cluster.attempt("schedule", "run", "jobs", "leap-day").returncode == 0, "the request for a run")
+    cluster.run("schedule", "run", "jobs", "leap-day")
     until(lambda: "report" in cluster.read("jobs"), "the run")
 
 
@@ -77,6 +77,42 @@ def test_a_released_backup_of_one_node_restores(release, tmp_path):
     with serving(tmp_path, written + HOUR) as client:
         await_migrated_rules(client)
         assert differences(client, SINGLE_NODE) == []
+
+
+def test_an_old_backup_of_one_node_restores_its_history(tmp_path):
+    """The backup is in the format that the last release's `felixctl backup` writes."""
+    unpack(Path(__file__).with_name("node-backup-with-history.tar.gz"), tmp_path / "backup")
+    written = json.loads((tmp_path / "backup/cluster-backup.json").read_text())["began_at_ms"] / 1000
+    assert "restore it with `felixctl restore`" in attempt("felixctl", "cluster", "restore", tmp_path / "backup").stderr
+    restore = ["restore", tmp_path / "backup", f"--data-dir={tmp_path}/node", f"--history-store={tmp_path}/history"]
+    assert run("felixctl", *restore, "--dry-run").endswith("B of history\n")
+    assert f"of history, which is now in {tmp_path}/history" in run("felixctl", *restore)
+    with serving(tmp_path, written + HOUR) as client:
+        assert [row["value"] for row in client.rows("read events")] == ["old" * 40_000, "new"]
+
+
+def test_a_released_backup_of_one_node_that_lost_part_of_itself_is_not_restored(tmp_path):
+    def flip(file, position):
+        content = bytearray(file.read_bytes())
+        content[position] ^= 1
+        file.write_bytes(content)
+
+    backup, segment = tmp_path / "backup", f"{0:020}.log"
+    for damage, reason in (
+        (lambda shard: flip(shard / "group" / segment, -1), "slow@"),
+        # The generation of a batch, which its checksum leaves out.
+        (lambda shard: flip(shard / "data" / segment, 15), "slow@"),
+        (lambda shard: (shard / "group" / segment).unlink(), "slow@"),
+        (lambda shard: shutil.rmtree(shard / "group"), "slow@"),
+        (lambda shard: (shard / "commits").unlink(), "slow@"),
+        (lambda _: (backup / "backup.json").write_bytes(bytes(65 << 20)), "larger than 64 MiB"),
+    ):
+        unpack(LAST_RELEASE.folder / "backup.tar.gz", backup)
+        damage(backup / "broker/streams/dev/default/slow@15/0")
+        refused = attempt("felixctl", "restore", backup, f"--data-dir={tmp_path}/node")
+        assert refused.returncode == 1 and reason in refused.stderr, refused
+        assert not (tmp_path / "node").exists()
+        shutil.rmtree(backup)
 
 
 @pytest.mark.parametrize("release", RELEASES[1:], ids=str)
@@ -111,6 +147,11 @@ def serving(home, now, brokers=1):
         cluster.stop_all()
 
 
+def attempt(program, *words):
+    return subprocess.run([PROGRAMS / program, *map(str, words)], env={}, capture_output=True, text=True)
+
+
 def run(program, *words):
-    done = subprocess.run([PROGRAMS / program, *map(str, words)], env={}, capture_output=True, text=True)
+    done = attempt(program, *words)
     assert done.returncode == 0, f"{program} {words}: {done.stderr}"
+    return done.stdout

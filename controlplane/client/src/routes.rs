@@ -48,7 +48,6 @@ table! {
     ready(): GET "/v1/system/ready" => Value;
     addresses(): GET "/v1/addresses" => ClusterAddresses;
     system_info(): GET "/v1/system/info" => Value;
-    backup(to): POST "/v1/system/backup?to={to}" => Value;
     authorize_host(): POST "/v1/hosts/authorize" with request: Value => Value;
     audit(after, limit): GET "/v1/audit?after={after}&limit={limit}" => AuditPage;
     audit_retention(): GET "/v1/audit/retention" => AuditRetention;
@@ -112,18 +111,15 @@ table! {
     host_certificates(): GET "/v1/certificates" => Value;
     host_change_certificates(): POST "/v1/certificates" with change: Value => Value;
     broker_logs(): GET "/shards" => Value;
-    broker_backup(to): POST "/backup?to={to}" => Value;
-    broker_backup_with_history(to): POST "/backup?to={to}&history=true" => Value;
-    broker_backup_step(backup, step): POST "/backup/step?backup={backup}&step={step}" => Value;
 }
 
 /// The routes for operating a cluster, with typed bodies and answers.
 pub mod cluster {
     use felix_meta::http::{
         AssignmentItem, BrokerItem, BrokerLogs, BrokerPatch, CertificateChange, CertificateStatus,
-        Finalized, HostStatus, InvitationAnswer, LedgerCopied, MemberList, MemberSpec,
-        MoveCancelled, MoveList, MovePlan, MoveSpec, MoveStarted, Page, Promotion,
-        ReassignmentSpec, ShardsAnswer, ShardsCopied, StopCheck, SystemInfo,
+        Finalized, HostStatus, InvitationAnswer, MemberList, MemberSpec, MoveCancelled, MoveList,
+        MovePlan, MoveSpec, MoveStarted, Page, Promotion, ReassignmentSpec, ShardsAnswer,
+        StopCheck, SystemInfo,
     };
     use reqwest::Method;
     use serde::Serialize;
@@ -132,7 +128,6 @@ pub mod cluster {
 
     table! {
         system_info(): GET "/v1/system/info" => SystemInfo;
-        backup(to): POST "/v1/system/backup?to={to}" => LedgerCopied;
         members(): GET "/v1/controlplane/members" => MemberList;
         add_member(): POST "/v1/controlplane/members" with spec: MemberSpec => MemberSpec;
         finalize(dry_run): POST "/v1/fleet/finalize?dry_run={dry_run}" => Finalized;
@@ -160,8 +155,6 @@ pub mod cluster {
         host_certificates(): GET "/v1/certificates" => CertificateStatus;
         host_change_certificates(): POST "/v1/certificates" with change: CertificateChange => CertificateStatus;
         broker_logs(): GET "/shards" => BrokerLogs;
-        broker_backup(to): POST "/backup?to={to}" => ShardsCopied;
-        broker_backup_with_history(to): POST "/backup?to={to}&history=true" => ShardsCopied;
     }
 }
 

@@ -202,7 +202,7 @@ pub struct RestoredGroups {
 pub struct StepWanted {
     pub backup: BackupId,
     pub step: Step,
-    /// The limit of a pause, if it is not [`PAUSE_MS_FIRST`]. Older releases refuse this field.
+    /// The limit of a pause, if it is not [`PAUSE_MS_FIRST`].
     #[serde(default)]
     pub pause_ms: Option<u64>,
 }

@@ -35,7 +35,7 @@ pub use feeds::{FeedChange, FeedKey, FeedPage, FeedSubject};
 pub use history::{HistoryOverview, HistoryReport, HistoryStoreSpec};
 pub use hosts::{
     BrokerLogs, CertificateChange, CertificateStatus, HostStatus, InvitationAnswer, LogItem,
-    LogProblem, LogState, ShardCopied, ShardsCopied,
+    LogProblem, LogState,
 };
 pub use moves::{
     MoveCancelled, MoveItem, MoveList, MovePlan, MoveSpec, MoveStarted, MoveStep, PlannedMove,

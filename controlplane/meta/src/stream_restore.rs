@@ -157,7 +157,7 @@ impl Catalogue {
         self.find_namespace(tenant, namespace)?;
         if !self.cluster.is_formed() {
             return Err(Invalid::Contradiction(
-                "one stream or cache can be restored only into a cluster, not into a single node",
+                "no broker has joined yet; start one, and then restore",
             )
             .into());
         }

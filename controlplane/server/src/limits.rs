@@ -190,12 +190,6 @@ pub const BODY_TIME: Duration = Duration::from_secs(30);
 /// The most headers in a request.
 pub const HEADERS_MAX: usize = Limits::API.headers;
 
-/// The longest header line of a backup file, in bytes.
-pub const BACKUP_HEAD_BYTES_MAX: u64 = 4096;
-
-/// The largest record in a backup, in bytes. A record comes from one request, which is far smaller.
-pub const BACKUP_RECORD_BYTES_MAX: u32 = 64 * 1024 * 1024;
-
 /// The most refreshes of sessions in one write, which is about 200 kB.
 pub const REFRESHES_PER_CHANGE: usize = 1000;
 

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use felix_backup::{LedgerHead, LedgerReader, LedgerWriter};
 use felix_journal::{RealDisk, durable};
 use felix_meta::Revision;
 use felix_meta::backup::{RESTORE_PLAN, RestorePlan};
@@ -15,15 +16,11 @@ use sha2::{Digest, Sha256};
 use crate::authority::{Authority, StartFailed};
 use crate::config::{Config, StorageBackend};
 use crate::ledger::{
-    AppendRefused, ConfirmFailed, DiskLedger, Ledger, ReadFailed, RefreshChange, store_refreshes,
+    AppendRefused, ConfirmFailed, Ledger, ReadFailed, RefreshChange, store_refreshes,
 };
 use crate::limits::REPLAY_BYTES;
 use crate::server::RunFailed;
 use crate::storage;
-
-mod file;
-
-use file::{PartialBackup, Reading};
 
 /// Why a backup, restore or migration failed.
 #[derive(Debug, thiserror::Error)]
@@ -43,13 +40,9 @@ pub enum TransferFailed {
     /// This build cannot decode a record.
     #[error(transparent)]
     Record(#[from] StartFailed),
-    /// A file cannot be read or written.
-    #[error("{file}: {detail}")]
-    File {
-        file: String,
-        /// The error.
-        detail: String,
-    },
+    /// The backup cannot be read or written.
+    #[error(transparent)]
+    Backup(#[from] felix_backup::Failure),
     /// The backup belongs to another cluster.
     #[error("the backup belongs to cluster `{found}`, but the configured cluster is `{expected}`")]
     OtherCluster {
@@ -117,12 +110,22 @@ pub fn backup(config: &Config, file: &Path) -> Result<Transferred, TransferFaile
         return Err(TransferFailed::Nothing(config.backend()));
     }
     let refreshes = Vec::from_iter(RefreshChange::storing(&ledger.refreshes(None)?));
-    let mut writing = PartialBackup::create(file, &config.cluster_id, revision, refreshes.len())?;
-    let done = for_all(&*ledger, revision, |record| writing.record(record))?;
+    let head = LedgerHead {
+        cluster_id: config.cluster_id.to_string(),
+        revision,
+        taken_at_ms: crate::clock::now().0,
+        refresh_pages: refreshes.len(),
+    };
+    let mut writer = LedgerWriter::create(file, &head)?;
+    let mut check = record_checker();
+    let done = for_all(&*ledger, revision, |record| {
+        check(record)?;
+        Ok(writer.add(record)?)
+    })?;
     for change in refreshes {
-        writing.record(&change.to_json().into())?;
+        writer.add(&Bytes::from(change.to_json()))?;
     }
-    writing.finish()?;
+    writer.finish()?;
     ledger.close();
     Ok(done)
 }
@@ -133,7 +136,7 @@ pub fn backup(config: &Config, file: &Path) -> Result<Transferred, TransferFaile
 /// [`TransferFailed`]. The whole file is checked before anything is written. If writing fails halfway, another call
 /// resumes it.
 pub fn restore(config: &Config, file: &Path) -> Result<Transferred, TransferFailed> {
-    let head = Reading::check(file)?;
+    let head = check_file(file)?;
     if head.cluster_id != config.cluster_id.as_ref() {
         return Err(TransferFailed::OtherCluster {
             found: head.cluster_id,
@@ -141,10 +144,21 @@ pub fn restore(config: &Config, file: &Path) -> Result<Transferred, TransferFail
         });
     }
     let ledger = storage::open(config, config.backend())?;
-    let mut reading = Reading::open(file)?;
-    let done = fill(&*ledger, head.revision, &mut || reading.page())?;
+    let mut reader = LedgerReader::open(file)?;
+    let mut left = head.revision.0;
+    let done = fill(&*ledger, head.revision, &mut || {
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        while left > 0 && bytes < REPLAY_BYTES {
+            let record = reader.item()?;
+            left -= 1;
+            bytes += record.len();
+            page.push(record);
+        }
+        Ok(page)
+    })?;
     for _ in 0..head.refresh_pages {
-        ledger.change_refreshes(&reading.refreshes()?)?;
+        ledger.change_refreshes(&read_refreshes(&mut reader)?)?;
     }
     let marks = crate::authority::mark_restored(&*ledger)?;
     if !marks.is_empty() {
@@ -152,6 +166,27 @@ pub fn restore(config: &Config, file: &Path) -> Result<Transferred, TransferFail
     }
     ledger.close();
     Ok(done)
+}
+
+/// Reads a whole backup, to check that it is intact and that this build can decode every record.
+fn check_file(file: &Path) -> Result<LedgerHead, TransferFailed> {
+    let mut reader = LedgerReader::open(file)?;
+    let head = reader.head.clone();
+    let mut check = record_checker();
+    for _ in 0..head.revision.0 {
+        check(&reader.item()?)?;
+    }
+    for _ in 0..head.refresh_pages {
+        read_refreshes(&mut reader)?;
+    }
+    reader.finish()?;
+    Ok(head)
+}
+
+fn read_refreshes(reader: &mut LedgerReader) -> Result<RefreshChange, felix_backup::Failure> {
+    serde_json::from_slice(&reader.item()?).map_err(|error| {
+        felix_backup::Failure::Damaged(format!("a page of refreshes is damaged: {error}"))
+    })
 }
 
 /// Copies the configured ledger of kind `from` into that of kind `to`, which must be empty. Blocking.
@@ -233,15 +268,14 @@ pub(crate) async fn copy_live(
     let refreshes = authority.refreshes(None).await?;
     let dir = to.to_owned();
     let cluster = cluster.clone();
-    let target = blocking(move || -> Result<DiskLedger, TransferFailed> {
-        let target = storage::open_dir(&dir, &cluster)?;
+    let mut target = blocking(move || {
+        let target = storage::open_copy(&dir, &cluster)?;
         match target.revision() {
             Revision(0) => Ok(target),
             found => Err(TransferFailed::NotEmpty { found }),
         }
     })
     .await?;
-    let target = std::sync::Arc::new(target);
     let mut at = Revision(0);
     let mut bytes = 0;
     let mut check = record_checker();
@@ -252,26 +286,17 @@ pub(crate) async fn copy_live(
             return Err(missing(at));
         }
         bytes += size(&page);
-        let ledger = std::sync::Arc::clone(&target);
-        let expected = at;
         at = Revision(at.0 + page.len() as u64);
         // Check every record. A control plane that starts from the copy replays them all, including those that this
         // process never replayed because it started from a snapshot.
-        check = blocking(move || {
+        (check, target) = blocking(move || {
             page.iter().try_for_each(&mut check)?;
-            ledger.append(expected, &page)?;
-            Ok(check)
+            target.append(&page)?;
+            Ok((check, target))
         })
         .await?;
     }
-    blocking(move || {
-        store_refreshes(&*target, &refreshes)?;
-        if let Some(target) = std::sync::Arc::into_inner(target) {
-            Box::new(target).close();
-        }
-        Ok(())
-    })
-    .await?;
+    blocking(move || Ok(target.finish(&refreshes)?)).await?;
     Ok(Transferred { revision, bytes })
 }
 

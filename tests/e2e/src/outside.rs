@@ -56,7 +56,8 @@ impl Node {
     /// When the admin listener does not answer, or refuses.
     pub async fn hold_for_backup(&self) -> reqwest::Result<()> {
         let admin = &self.ready().broker_admin_url;
-        let request = http().post(format!("{admin}/backup/step?backup=1&step=hold"));
+        let step = serde_json::json!({ "backup": 1, "step": "hold" });
+        let request = http().post(format!("{admin}/v1/backup/step")).json(&step);
         let request = request.bearer_auth(&self.ready().controlplane_token);
         request.send().await?.error_for_status().map(drop)
     }

@@ -124,9 +124,7 @@ remedies! {
     ResumeDeletion => "run `felixctl history resume`",
 
     // Backups
-    BackUpCluster => "use `felixctl cluster backup`",
     BackUpRunningLedger => "copy a running one with `felixctl backup`",
-    BackUpNode => "`felixctl backup` copies a single node",
     RestoreCluster => "restore it with `felixctl cluster restore`",
     RestoreNode => "restore it with `felixctl restore`",
     RestoreLedger => "restore it with `felix-controlplane restore`",
@@ -142,6 +140,7 @@ remedies! {
     // Applications
     StartNode => "start a node with `felixctl dev`",
     WriteCredentials => "write a new one with `felixctl service-account key add NAME --credentials FILE`",
+    SignIn => "sign in with `felixctl login`",
     UseRoles => "use `felixctl rbac`",
     UseLocalConsole => "run `felixctl console`",
     CreateCache { name } => "run `felixctl cache create {name}`",

@@ -217,14 +217,6 @@ pub fn keep_identity(
     write_identity(disk, root, identity)
 }
 
-/// Copies a data directory's identity file into a backup. Uses its spare copy if the file is damaged.
-pub fn copy_identity(disk: &dyn Disk, root: &Path, to: &Path) -> Result<(), DiskError> {
-    match spare::read(disk, &root.join(IDENTITY), is_damaged)? {
-        Some(bytes) => durable::replace(disk, &to.join(IDENTITY), &bytes),
-        None => Ok(()),
-    }
-}
-
 fn is_damaged(file: &[u8], spare: &[u8]) -> bool {
     spare::is_near(file, spare) || serde_json::from_slice::<Format>(file).is_err()
 }

@@ -16,7 +16,7 @@ use felix_controlplane_client::{Api, CallFailed, TokenSource, Trust};
 use felix_meta::backup::{ALPN, ShardEnd, Turn};
 use felix_meta::installation::host_url;
 use felix_meta::{BrokerRecord, Catalogue, ResourceId};
-use felix_model::{Remedy, ShardIndex};
+use felix_model::ShardIndex;
 use felix_process::clock::{CLUSTER_TIME, uptime};
 use felix_process::tls;
 use serde::Deserialize;
@@ -56,6 +56,9 @@ pub(crate) struct Connection {
     /// The name in the brokers' certificates, if it is not their address
     #[arg(long, env = "FELIX_SERVER_NAME", value_name = "NAME")]
     server_name: Option<String>,
+    /// The admin listener of a single broker on this machine, which needs no certificate
+    #[arg(long, value_name = "URL")]
+    broker_admin_url: Option<String>,
 }
 
 #[derive(Debug)]
@@ -67,6 +70,8 @@ pub(crate) struct Cluster<'a> {
     /// Whether the brokers run in `felix-host`, which serves backups on a port of its own. Other brokers serve them on
     /// their port for clients.
     has_hosts: bool,
+    /// The admin listener through which a single broker is copied.
+    admin_url: Option<&'a str>,
     without_history: bool,
     events: Events,
     token: Mutex<Option<CachedToken>>,
@@ -112,12 +117,10 @@ pub(crate) async fn run(
         )));
     }
     if !catalogue.cluster().is_formed() {
-        return Err(Failure::Invalid(format!(
-            "this is not a cluster; {}",
-            Remedy::BackUpNode
-        )));
+        let why = "no broker has joined yet; start one, or back up a single node of an earlier release with that release's programs";
+        return Err(Failure::Unavailable(why.into()));
     }
-    cluster.look_for_hosts(&catalogue).await;
+    cluster.find_ports(&catalogue).await;
     if let Some(source) = history_source(&catalogue) {
         source.check_outside(to)?;
     }
@@ -166,9 +169,13 @@ impl Connection {
             true => brokers.or(control_plane),
             false => control_plane.or(brokers),
         };
-        let why =
-            "give --ca-file or --controlplane-ca-file, with the cluster's certificate authority";
-        read_pem(file.ok_or_else(|| Failure::Invalid(why.into()))?)
+        match file {
+            Some(file) => read_pem(file),
+            None if self.broker_admin_url.is_some() => Ok(Vec::new()),
+            None => Err(invalid(
+                "give --ca-file or --controlplane-ca-file, with the cluster's certificate authority",
+            )),
+        }
     }
 
     fn identity(&self) -> Option<IdentityFiles<'_>> {
@@ -178,7 +185,10 @@ impl Connection {
     }
 
     fn client(&self, of_brokers: bool) -> Result<reqwest::ClientBuilder, Failure> {
-        let roots = tls::parse_roots(&self.authority(of_brokers)?).map_err(Failure::Invalid)?;
+        let roots = match self.authority(of_brokers)?.as_slice() {
+            [] => rustls::RootCertStore::empty(),
+            pem => tls::parse_roots(pem).map_err(Failure::Invalid)?,
+        };
         let identity = self.identity();
         let identity = identity.map(|files| tls::Identity::read(files.cert, files.key));
         let identity = identity.transpose().map_err(invalid)?;
@@ -206,6 +216,7 @@ impl<'a> Cluster<'a> {
             api: api.map_err(invalid)?,
             http: connection.client(false)?.build().map_err(invalid)?,
             has_hosts: false,
+            admin_url: None,
             without_history,
             events: crate::events(),
             token: Mutex::default(),
@@ -218,7 +229,6 @@ impl<'a> Cluster<'a> {
     async fn adopt_time(&self) -> Result<(), Failure> {
         let info = self.api.system().await;
         let info = info.map_err(|error| Failure::Unavailable(error.to_string()))?;
-        // Older releases do not report their time.
         let time_ms = info.time_ms;
         CLUSTER_TIME
             .set_origin(time_ms.map(|it| Duration::from_millis(it).saturating_sub(uptime())));
@@ -226,8 +236,12 @@ impl<'a> Cluster<'a> {
     }
 
     /// Finds out on which port the brokers serve backups.
-    pub(crate) async fn look_for_hosts(&mut self, catalogue: &Catalogue) {
-        self.has_hosts = catalogue.certificates().is_some() || self.finds_host(catalogue).await;
+    pub(crate) async fn find_ports(&mut self, catalogue: &Catalogue) {
+        let is_single = catalogue.cluster().brokers().count() == 1;
+        let admin_url = self.connection.broker_admin_url.as_deref();
+        self.admin_url = admin_url.filter(|_| is_single);
+        self.has_hosts = self.admin_url.is_none()
+            && (catalogue.certificates().is_some() || self.finds_host(catalogue).await);
     }
 
     /// Whether any broker has a host's port open. Hosts of older releases leave no sign in the catalogue.
@@ -302,6 +316,9 @@ impl<'a> Cluster<'a> {
         to: &BrokerRecord,
         kind: &str,
     ) -> Result<reqwest::RequestBuilder, Failure> {
+        if let Some(url) = self.admin_url {
+            return Ok(self.http.post(format!("{url}/v1/backup/{kind}")));
+        }
         let address = to.spec.client_addr.as_str();
         let host = host_url(address, to.spec.kafka_addr.as_deref());
         let (client, url) = match (

@@ -4,7 +4,8 @@
 //! history. The commands differ only in where their archives come from. Nothing here prints: an operation reports to
 //! the [`Events`] that its caller gives it.
 //!
-//! Start reading at `write.rs`, then `read.rs` and `restore.rs`. The program's `create.rs` copies a running cluster.
+//! Start reading at `write.rs`, then `read.rs` and `restore.rs`. The program's `create.rs` copies a running cluster or
+//! single node. `ledger_file.rs` has the one backup that needs no manifest.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -39,16 +40,17 @@ use felix_store::{ErrorKind, StoreError};
 
 pub use events::{Event, Events, Notice, Phase};
 pub use expiry::{Expiry, node_expiries};
-pub use felix_store::BACKUP_PATIENCE;
 pub use history::HistoryTarget;
 pub use indicatif::ProgressDrawTarget;
-pub use ledger_file::{LEDGER_MAGIC, LEDGER_PARTIAL, verify_ledger_file};
+pub use ledger_file::{LEDGER_MAGIC, LedgerHead, LedgerReader, LedgerWriter, verify_ledger_file};
 pub use location::{
     Encryption, ListedBackup, Options, UNFINISHED, Undescribed, list, refuse_parent, refuse_part,
 };
 pub use manifest::{Kind, MANIFEST, Part, Source, Summary, TREE_MANIFEST};
 pub use read::Backup;
-pub use restore::{BadShare, Layout, NODE_SCRATCH, Schedules, ShareOf, write_plan};
+pub use restore::{
+    BadShare, Layout, NODE_SCRATCH, Schedules, ShareOf, skip_cache_versions, write_plan,
+};
 pub use scratch::Scratch;
 pub use select::{Selection, ShardArchive};
 pub use write::{Checked, Writer};

@@ -323,13 +323,6 @@ pub(crate) fn create(location: &str, events: &Events) -> Result<Store, Failure> 
     Ok(patient(Store::create_backup(&absolute(location)?)?, events))
 }
 
-/// The directories that [`create`] would make for an absolute location, each before its parent.
-pub(crate) fn missing_directories(location: &str) -> Vec<PathBuf> {
-    let ancestors = directory(location).into_iter().flat_map(Path::ancestors);
-    let missing = ancestors.take_while(|it| !it.exists());
-    missing.map(Path::to_path_buf).collect()
-}
-
 pub(crate) fn absolute(location: &str) -> Result<String, Failure> {
     match Location::parse(location)?.directory() {
         Some(path) => Ok(std::path::absolute(path)?.display().to_string()),

@@ -1,4 +1,4 @@
-//! Backs up a running cluster, and restores it. `felixctl cluster backup` and `restore` start it.
+//! Backs up a running cluster or single node, and restores it. The backup and restore commands of `felixctl` start it.
 
 mod create;
 mod restore_one;

@@ -15,7 +15,7 @@ use crate::Failure;
 
 /// The name of the manifest.
 pub const MANIFEST: &str = "cluster-backup.json";
-/// The manifest of a node's backup that is a plain copy of its data directory.
+/// The manifest with which earlier releases backed up a single node, as a plain copy of its data directory.
 pub const TREE_MANIFEST: &str = "backup.json";
 /// The size limit of a manifest.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = felix_store::OBJECT_BYTES_MAX;
@@ -32,10 +32,10 @@ const PART_BYTES_MAX: u64 = 1 << 46;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// The shards and the ledger of a cluster.
+    /// The shards and the ledger of a cluster or a single node.
     #[default]
     Cluster,
-    /// The data directory of a single node.
+    /// The data directory of a single node. Only earlier releases write it.
     Node,
     /// A control plane's ledger.
     Ledger,

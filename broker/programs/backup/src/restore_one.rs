@@ -77,7 +77,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<Report, Failure> {
     if arguments.dry_run {
         expiries = Box::pin(selection.check(arguments.accept_loss)).await?;
     } else {
-        cluster.look_for_hosts(&catalogue).await;
+        cluster.find_ports(&catalogue).await;
         let restoring = restore(&cluster, &selection, &target, arguments.accept_loss);
         (target, uploaded) = Box::pin(restoring).await?;
     }

@@ -135,7 +135,7 @@ async fn a_data_directory_is_not_mistaken_for_an_unfinished_backup() {
     fs::write(&file, "{}").unwrap();
     let begun = Writer::begin(
         home.path().to_str().unwrap(),
-        Kind::Node,
+        Kind::Cluster,
         &Options::default(),
         Events::default(),
     )

@@ -38,8 +38,6 @@ pub struct Writer {
     is_reused: bool,
     history: Option<History>,
     needs_new_format: bool,
-    /// The directories that this run has made, each before its parent.
-    created: Vec<PathBuf>,
     /// A shared lock on the backup's directory, which tells a later run that this one is alive.
     _lock: Option<File>,
     /// An incremental backup's lease, and the task that renews it.
@@ -78,7 +76,6 @@ impl Writer {
         let to = location::absolute(to)?;
         let keys = options.keys_for(&to)?;
         events.send(Event::Began(Phase::PreparingLocation));
-        let parents = location::missing_directories(&to);
         if options.is_dated()
             && location::describe(&location::create(&to, &events)?)
                 .await?
@@ -98,8 +95,6 @@ impl Writer {
             true => location::below(&to, &name),
             false => to.clone(),
         };
-        let mut created = location::missing_directories(&location);
-        created.extend(parents);
         let store = location::create(&location, &events)?;
         let lock = location::directory(&location).map(File::open).transpose()?;
         // If the file system cannot lock it, no later run can lock and delete it either.
@@ -135,7 +130,6 @@ impl Writer {
             next_part: AtomicUsize::new(next_part),
             is_reused: next_part > 0,
             history: None,
-            created,
             _lock: lock,
         })
     }
@@ -390,10 +384,7 @@ impl Writer {
     }
 
     /// Fails if another backup has claimed the location, because that backup deletes this one's parts.
-    ///
-    /// # Errors
-    /// [`Failure::NotEmpty`], or the store fails.
-    pub async fn check_claim(&self) -> Result<(), Failure> {
+    pub(crate) async fn check_claim(&self) -> Result<(), Failure> {
         let mark = location::find(&self.parts.store, UNFINISHED).await?;
         if mark.as_deref() == Some(self.id.as_bytes()) {
             return Ok(());
@@ -404,27 +395,8 @@ impl Writer {
         )))
     }
 
-    /// Deletes everything that this run has written, and the directories that it has made.
-    ///
-    /// # Errors
-    /// The store fails, or another backup has taken the location.
-    pub async fn discard(&self) -> Result<(), Failure> {
-        self.check_claim().await?;
-        location::clear(&self.parts.store, &self.location).await?;
-        self.release().await?;
-        for directory in &self.created {
-            // This fails if the directory holds other files, which must stay.
-            let _ = std::fs::remove_dir(directory);
-        }
-        Ok(())
-    }
-
-    /// Removes the mark of an unfinished backup. [`Self::finish`] calls this, so only a caller that writes its own
-    /// manifest needs to.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub async fn release(&self) -> Result<(), Failure> {
+    /// Removes the mark of an unfinished backup.
+    async fn release(&self) -> Result<(), Failure> {
         self.parts.end();
         if let Some(root) = location::directory(&self.location) {
             // Most backups have no such directory.

@@ -1,25 +1,22 @@
-//! The operator's listener: `/live`, `/ready`, `/metrics`, `/shards`, `/groups`, `/quotas`, `/backup`. It is plain HTTP,
-//! and the first three are open to everybody who can reach it.
+//! The operator's listener: `/live`, `/ready`, `/metrics`, `/shards`, `/groups`, `/quotas` and the routes of a backup. It is
+//! plain HTTP, and the first three are open to everybody who can reach it.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use axum::extract::{ConnectInfo, Query, Request, State};
+use axum::extract::{ConnectInfo, Request, State};
 use axum::http::StatusCode;
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::get;
 use axum::{Json, Router};
 use felix_controlplane_client::Api;
-use felix_meta::backup::{Step, StepWanted};
 use felix_meta::http::BrokerLogs;
 use felix_process::http::Listener;
-use serde::Deserialize;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::backup_routes::{BackupAccess as _, ControlPlaneAccess, Requester};
+use super::backup_routes::{self, ControlPlaneAccess, Requester};
 use crate::metrics::render_storage;
 use crate::operations::shared::BrokerContext;
 
@@ -30,20 +27,17 @@ pub(crate) async fn serve(
     api: Api,
     stop: CancellationToken,
 ) {
+    let backups = backup_routes::routes(&shared, api.clone()).route_layer(from_fn(guard_backup));
     let access = ControlPlaneAccess { api };
     let address = listener.local_addr().ok();
     let loopback = address.filter(|address| address.ip().is_loopback());
-    let guard = from_fn_with_state((loopback, access.clone()), guard_listing);
+    let guard = from_fn_with_state((loopback, access), guard_listing);
     let listings = Router::new()
         .route("/shards", get(shards))
         .route("/groups", get(groups))
         .route("/quotas", get(quotas))
         .route_layer(guard)
         .with_state(Arc::clone(&shared));
-    let backups = Router::new()
-        .route("/backup", post(backup))
-        .route("/backup/step", post(backup_step))
-        .with_state((Arc::clone(&shared), access));
     let app = Router::new()
         .route("/live", get(|| async { "ok\n" }))
         .route("/ready", get(ready))
@@ -124,65 +118,13 @@ async fn quotas(State(shared): State<Arc<BrokerContext>>) -> Response {
         .into_response()
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct BackupQuery {
-    /// An absolute path of a directory that does not exist or is empty.
-    to: PathBuf,
-    /// Whether the caller copies the history that the logs list.
-    #[serde(default)]
-    history: bool,
-}
-
-/// Copies a consistent prefix of every shard's log. Only loopback clients may call it, because it writes to a local
-/// path.
-async fn backup(
-    State((shared, access)): State<(Arc<BrokerContext>, ControlPlaneAccess)>,
-    caller: Requester,
-    Query(query): Query<BackupQuery>,
-) -> Response {
+/// Keeps tokens and records off the network, because this listener has no TLS.
+async fn guard_backup(caller: Requester, request: Request, next: Next) -> Response {
     if !caller.address.is_loopback() {
-        return failed(
-            StatusCode::FORBIDDEN,
-            "forbidden",
-            "request the backup from the broker's own host",
-        );
-    }
-    if let Err(refusal) = access.authorize_download(&caller, "every shard").await {
-        return refusal;
-    }
-    if !query.to.is_absolute() {
-        return failed(
-            StatusCode::BAD_REQUEST,
-            "invalid_request",
-            "`to` must be an absolute path",
-        );
-    }
-    match crate::server::backup::write(&shared, query.to, query.history).await {
-        Ok(report) => Json(report).into_response(),
-        Err(error) => failed(StatusCode::CONFLICT, error.code(), &error.to_string()),
-    }
-}
-
-/// Takes, renews or releases a hold on the logs, while a backup copies their history. Only loopback clients may call it.
-async fn backup_step(
-    State((shared, access)): State<(Arc<BrokerContext>, ControlPlaneAccess)>,
-    caller: Requester,
-    Query(StepWanted { backup, step, .. }): Query<StepWanted>,
-) -> Response {
-    let is_hold = matches!(step, Step::Hold | Step::Renew | Step::Release);
-    if !(is_hold && caller.address.is_loopback()) {
-        let why = "only the broker's own host may hold, renew or release its logs";
+        let why = "request the backup from the broker's own host";
         return failed(StatusCode::FORBIDDEN, "forbidden", why);
     }
-    let target = format!("the hold on the logs, step {step:?}");
-    if let Err(refusal) = access.authorize_download(&caller, &target).await {
-        return refusal;
-    }
-    match Box::pin(super::backup_ends::take(&shared, backup, step)).await {
-        Ok(_) => Json(json!({})).into_response(),
-        Err(error) => failed(StatusCode::CONFLICT, "copy_failed", &error.to_string()),
-    }
+    next.run(request).await
 }
 
 pub(super) fn failed(status: StatusCode, code: &str, message: &str) -> Response {

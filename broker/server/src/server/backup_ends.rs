@@ -12,7 +12,7 @@ use felix_model::{Offset, ShardIndex, StreamId};
 use tokio::task::JoinSet;
 
 use super::follow::{cache_spec, stream_spec};
-use super::shard_copy::{CopyFailed, ShardCopier, failed, open_cache, open_stream};
+use super::shard_copy::{CopyFailed, failed, open_cache, open_stream};
 use crate::logs::log::Log;
 use crate::logs::registry::spec::Spec;
 use crate::logs::registry::{OpenShard, Registry};
@@ -27,30 +27,7 @@ const SHARDS_AT_ONCE: usize = 32;
 /// How often to check whether a paused coordinator's markers are committed.
 const QUIET_POLL: Duration = Duration::from_millis(2);
 
-impl ShardCopier {
-    /// Takes one step of a backup.
-    ///
-    /// # Errors
-    /// The step failed, and the backup must start over.
-    pub async fn step(&self, backup: BackupId, step: Step) -> Result<Vec<ShardEnd>, CopyFailed> {
-        take(&self.0, backup, step).await
-    }
-}
-
-pub(super) async fn take(
-    shared: &Arc<BrokerContext>,
-    backup: BackupId,
-    step: Step,
-) -> Result<Vec<ShardEnd>, CopyFailed> {
-    let wanted = StepWanted {
-        backup,
-        step,
-        pause_ms: None,
-    };
-    take_wanted(shared, wanted).await
-}
-
-pub(super) async fn take_wanted(
+pub(super) async fn take_step(
     shared: &Arc<BrokerContext>,
     StepWanted {
         backup,
@@ -218,13 +195,8 @@ async fn survey(shared: &Arc<BrokerContext>, backup: BackupId) -> Vec<ShardEnd> 
     ends
 }
 
-/// In a cluster, the shards that are assigned to this broker. On a standalone broker, the open shards.
+/// The durable shards that are assigned to this broker.
 fn led(shared: &BrokerContext) -> Vec<(ResourceId, ShardIndex)> {
-    fn open<S: Spec>(registry: &Registry<S>) -> Vec<(ResourceId, ShardIndex)> {
-        let open = registry.open_shards().into_iter();
-        open.map(|it| (it.handle.spec().resource(), it.shard))
-            .collect()
-    }
     fn of<S: Spec>(registry: &Registry<S>, spec: Option<S>) -> Vec<(ResourceId, ShardIndex)> {
         let Some(spec) = spec.filter(|spec| spec.sync().is_some()) else {
             return Vec::new();
@@ -232,9 +204,6 @@ fn led(shared: &BrokerContext) -> Vec<(ResourceId, ShardIndex)> {
         let shards = (0..spec.shards()).map(ShardIndex);
         let led = shards.filter(|shard| registry.role(&spec, *shard).is_ok());
         led.map(|shard| (spec.resource(), shard)).collect()
-    }
-    if shared.shards.cluster().is_none() {
-        return [open(&shared.shards), open(&shared.caches)].concat();
     }
     let catalogue = shared.names.catalogue();
     let config = &shared.config;
@@ -247,7 +216,7 @@ fn led(shared: &BrokerContext) -> Vec<(ResourceId, ShardIndex)> {
 }
 
 /// Opens a shard, checks that this broker leads it, and waits until its earlier writes are committed and flushed.
-pub(super) async fn settle(
+async fn settle(
     shared: &BrokerContext,
     backup: BackupId,
     resource: &ResourceId,

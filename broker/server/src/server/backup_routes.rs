@@ -1,7 +1,7 @@
-//! The routes through which a cluster's backup copies a broker.
+//! The routes through which a backup copies a broker.
 //!
-//! A broker mounts them on its TCP port for clients, and `felix-host` mounts them on its own port. Either asks the
-//! control plane to check and audit every request, except the steps during which transactions wait.
+//! A broker mounts them on its TCP port for clients and on its admin listener, and `felix-host` on its own port. Each
+//! asks the control plane to check and audit every request, except the steps during which transactions wait.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use super::admin::failed;
-use super::backup_ends::take_wanted;
+use super::backup_ends::take_step;
 use super::shard_copy::{CopyFailed, ShardCopier};
 use crate::operations::shared::BrokerContext;
 
@@ -101,7 +101,7 @@ pub fn backup_router<Access: BackupAccess>(
             }
             allowed.insert(wanted.backup, &headers);
         }
-        match Box::pin(take_wanted(&step_copier.0, wanted)).await {
+        match Box::pin(take_step(&step_copier.0, wanted)).await {
             Ok(ends) => Json(ends).into_response(),
             Err(error) => not_copied(&error),
         }
@@ -126,15 +126,21 @@ pub fn backup_router<Access: BackupAccess>(
         .with_state(access)
 }
 
-/// Builds the routes for the broker's own port, and removes the copies that a crash left behind.
+/// Removes the copies that a crash left behind, and builds the routes.
 pub(super) fn router(shared: &Arc<BrokerContext>, api: Api) -> Router {
     let staging = shared.shards.store.root.join(STAGING);
     if staging.exists()
-        && let Err(error) = std::fs::remove_dir_all(&staging)
+        && let Err(error) = std::fs::remove_dir_all(staging)
     {
         tracing::warn!(%error, "cannot remove the copies of an earlier backup");
     }
+    routes(shared, api)
+}
+
+/// Builds the routes for one of the broker's own ports.
+pub(super) fn routes(shared: &Arc<BrokerContext>, api: Api) -> Router {
     let copier = ShardCopier(Arc::clone(shared));
+    let staging = shared.shards.store.root.join(STAGING);
     backup_router(copier, staging, ControlPlaneAccess { api })
 }
 

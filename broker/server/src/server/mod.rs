@@ -1,7 +1,6 @@
 //! Starts a broker, runs its background tasks, drains it and stops it.
 
 mod admin;
-mod backup;
 mod backup_ends;
 pub(crate) mod backup_routes;
 mod cluster;
@@ -16,6 +15,8 @@ mod resources;
 mod restore;
 pub(crate) mod shard_copy;
 mod storage;
+#[cfg(test)]
+mod tests;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,14 +1,14 @@
-//! Copies one shard that this broker leads, for the backup of a node or a cluster.
+//! Copies one shard that this broker leads, for a backup.
 
 use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use felix_journal::backup::Copied;
 use felix_journal::data_dir::group_log_beside;
 use felix_journal::{backup, durable};
 use felix_meta::ResourceId;
 use felix_meta::backup::{HISTORY_LIST, HistoryList, HistoryObject, LogEnd, ShardEnd};
-use felix_meta::http::ShardCopied;
 use felix_model::{CacheId, Offset, ShardIndex, StreamId};
 
 use super::backup_ends::is_used;
@@ -31,8 +31,6 @@ use crate::operations::shared::BrokerContext;
 pub struct CopyFailed {
     message: String,
     must_start_over: bool,
-    /// Whether the copy failed only because the history store is unavailable.
-    pub(super) is_store_outage: bool,
     /// Whether the history store has lost a manifest or a section that the copy needs.
     pub(super) is_history_missing: bool,
 }
@@ -58,23 +56,6 @@ impl super::Running {
     }
 }
 
-impl ShardCopier {
-    /// Copies a shard into the directory `to`, laid out as in a data directory, and returns the size of its log. The
-    /// copy holds every write that was acknowledged before the call.
-    ///
-    /// # Errors
-    /// When this broker does not lead the shard, the shard has history, or the copy fails.
-    pub async fn copy(
-        &self,
-        resource: &ResourceId,
-        shard: ShardIndex,
-        to: PathBuf,
-    ) -> Result<u64, CopyFailed> {
-        let copied = copy_shard(&self.0, resource, shard, None, to).await?;
-        Ok(copied.map_or(0, |copied| copied.bytes))
-    }
-}
-
 /// Copies a shard into the directory `to`, up to the `noted` end if there is one, or else its
 /// current end. Returns `None` for an in-memory shard, or if the stream or cache was recreated
 /// after its end was recorded.
@@ -84,7 +65,7 @@ pub(super) async fn copy_shard(
     shard: ShardIndex,
     noted: Option<ShardEnd>,
     to: PathBuf,
-) -> Result<Option<ShardCopied>, CopyFailed> {
+) -> Result<Option<Copied>, CopyFailed> {
     let job = Job {
         store: Arc::clone(&shared.shards.store),
         shard,
@@ -152,7 +133,7 @@ impl Job {
         spec: &StreamSpec,
         log: &Log,
         groups: Option<&Log>,
-    ) -> Result<ShardCopied, CopyFailed> {
+    ) -> Result<Copied, CopyFailed> {
         let store = &*self.store;
         let disk = self.store.disk.as_ref();
         let origin = spec.directory(&store.root, self.shard);
@@ -185,14 +166,12 @@ impl Job {
     fn list_history(
         &self,
         served: &OpenShard<StreamSpec>,
-        copied: &ShardCopied,
+        copied: &Copied,
     ) -> Result<(), CopyFailed> {
         // Only a backup that noted its ends keeps the leader from deleting those objects.
         let why = "history is in use; back up with this release's felix-backup, which supports it";
         let noted = self.noted.as_ref().ok_or_else(|| start_over(why))?;
-        let listing = served
-            .actor
-            .history_objects(Offset(copied.start)..Offset(copied.end));
+        let listing = served.actor.history_objects(copied.start..copied.end);
         let found = tokio::runtime::Handle::current().block_on(listing);
         let found = found.map_err(|failure| match failure.reason() {
             // The hold has ended, and the record that names the manifest is gone.
@@ -202,7 +181,6 @@ impl Job {
                 is_history_missing: true,
                 ..start_over(&failure.message)
             },
-            Some("store_unavailable") => store_outage(&failure.message),
             _ => failed(failure.message),
         });
         let Some(found) = found? else {
@@ -210,7 +188,7 @@ impl Job {
         };
         let indexes = std::iter::once(found.manifest).chain(found.sections);
         let pieces = found.pieces.into_iter().map(|piece| {
-            let remote_end = Some(piece.offsets.end).filter(|end| end.0 <= copied.start);
+            let remote_end = Some(piece.offsets.end).filter(|end| *end <= copied.start);
             (piece.name, remote_end)
         });
         let objects = indexes.map(|name| (name, None)).chain(pieces);
@@ -229,7 +207,7 @@ impl Job {
         .map_err(failed)
     }
 
-    fn copy_data<S: Spec>(&self, spec: &S, log: &Log) -> Result<ShardCopied, CopyFailed> {
+    fn copy_data<S: Spec>(&self, spec: &S, log: &Log) -> Result<Copied, CopyFailed> {
         let to = spec.directory(&self.to, self.shard);
         let copied = match &self.noted {
             None => self.copy_current(log, &to)?,
@@ -243,17 +221,10 @@ impl Job {
             // No batch shows an idle generation, and the restored log must continue above it.
             backup::raise_generation(self.store.disk.as_ref(), &to, generation).map_err(failed)?;
         }
-        Ok(ShardCopied {
-            stream: S::label(spec.id()),
-            incarnation: spec.incarnation().0,
-            shard: self.shard.0,
-            start: copied.start.0,
-            end: copied.end.0,
-            bytes: copied.bytes,
-        })
+        Ok(copied)
     }
 
-    fn copy_current(&self, log: &Log, to: &Path) -> Result<backup::Copied, CopyFailed> {
+    fn copy_current(&self, log: &Log, to: &Path) -> Result<Copied, CopyFailed> {
         let disk = self.store.disk.as_ref();
         backup::copy_current(&log.reader(), disk, to, || log.flush()).map_err(failed)
     }
@@ -266,7 +237,7 @@ impl Job {
         noted: &ShardEnd,
         until: LogEnd,
         to: &Path,
-    ) -> Result<backup::Copied, CopyFailed> {
+    ) -> Result<Copied, CopyFailed> {
         let reader = log.reader();
         let flushed = log.flush().map_err(failed)?;
         let copied = backup::copy(&reader, self.store.disk.as_ref(), to, until.end);
@@ -297,26 +268,6 @@ impl Job {
             return Err(start_over("the shard lost records during the backup"));
         }
         copied.map_err(failed)
-    }
-}
-
-/// Downloads the manifest and the sections that a shard's copy will need, so that an outage of the history store is
-/// found before any log is copied. Other errors are left to the copy.
-pub(super) async fn load_history(
-    shared: &BrokerContext,
-    resource: &ResourceId,
-    shard: ShardIndex,
-) -> Result<(), CopyFailed> {
-    let ResourceId::Stream(id) = resource else {
-        return Ok(());
-    };
-    let spec = stream_spec(&shared.names.catalogue(), id, &shared.config);
-    let actor = lead(&shared.shards, spec, shard).await?.actor;
-    match Box::pin(actor.history_objects(Offset::ZERO..Offset::MAX)).await {
-        Err(failure) if failure.reason() == Some("store_unavailable") => {
-            Err(store_outage(&failure.message))
-        }
-        Ok(_) | Err(_) => Ok(()),
     }
 }
 
@@ -381,15 +332,7 @@ pub(super) fn failed(error: impl std::fmt::Display) -> CopyFailed {
     CopyFailed {
         message: error.to_string(),
         must_start_over: false,
-        is_store_outage: false,
         is_history_missing: false,
-    }
-}
-
-fn store_outage(why: &str) -> CopyFailed {
-    CopyFailed {
-        is_store_outage: true,
-        ..failed(why)
     }
 }
 

@@ -76,8 +76,8 @@ pub struct Install {
 /// Copy a running node into a directory.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-The node keeps serving. Each shard in the copy is a prefix of what was acknowledged, and the
-catalogue in it names every stream the copy has data for. The directory is on the node's machine.")]
+The node keeps serving. The backup has every write that was acknowledged before it began, and is
+of the same kind as that of `felixctl cluster backup`.")]
 #[command(subcommand_negates_reqs = true)]
 pub struct Backup {
     /// An empty directory, or s3://BUCKET/PREFIX
@@ -120,7 +120,7 @@ pub enum BackupCommand {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Every batch is read and its checksum compared, and every log must end where the backup says. The
-directory is only created if all checks pass. Start the node with --data-dir on it.")]
+directory is only filled if all checks pass. Start the node with --data-dir on it.")]
 pub struct Restore {
     /// The directory or s3://BUCKET/PREFIX that `felixctl backup` wrote
     pub from: String,

@@ -5,7 +5,7 @@ use clap::Args;
 /// The backup to restore from, and the name to restore under.
 #[derive(Clone, Debug, Args)]
 pub struct RestoreSource {
-    /// A cluster's backup: a directory, or s3://BUCKET/PREFIX
+    /// The backup: a directory, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "BACKUP")]
     pub from: String,
     /// Restore it under this name, in the same namespace

@@ -20,14 +20,14 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::credential::Tokens;
-use super::{App, launch};
+use super::{App, backup, launch, restore};
 use crate::api::Api;
 use crate::cli::{ClusterCommand, Connection, NewHost};
 use crate::contexts::{Contexts, OnNameClash, write_private};
 use crate::credentials::ServiceKey;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
-use crate::settings::{SettingOrigins, Settings};
+use crate::settings::Settings;
 
 /// The file in a host's directory that holds the administrator key. Only members of the control plane have it.
 const ADMIN_KEY: &str = "admin.key";
@@ -35,11 +35,16 @@ pub(super) const BACKUP_KEY: &str = "FELIX_BACKUP_KEY_FILE";
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
-    let json = app.output.is_json().then_some("--json");
     match command {
         ClusterCommand::Init { host, shared_name } => {
             let mut program = launch::find("felix-host")?;
-            let tenant = app.global.connection.tenant.iter();
+            let given = &app.global.connection;
+            let tenant = given
+                .flags
+                .tenant
+                .as_ref()
+                .or(given.environment.tenant.as_ref())
+                .into_iter();
             program
                 .arg("init")
                 .args(tenant.map(|tenant| format!("--tenant={tenant}")))
@@ -70,7 +75,7 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
         ClusterCommand::RotateCa { .. } => certificates::begin_rotation(app).await,
         ClusterCommand::Connect(host) => {
             // The environment may name a tenant for another purpose, so only the flag is saved.
-            let flags = app.given.only_flags(&app.global.connection);
+            let flags = app.global.connection.flags_to_save();
             Box::pin(save_context(app, &host.dir, flags.tenant)).await
         }
         ClusterCommand::Finalize { dry_run } => finalize::run(app, dry_run).await,
@@ -85,15 +90,8 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
             options,
             without_history,
         } => {
-            let mut program = launch::connected(app, "felix-backup", Audience::ControlPlane)?;
-            program
-                .args(json)
-                .arg("create")
-                .args(options.keep.map(|keep| format!("--keep={keep}")))
-                .args(options.incremental.then_some("--incremental"))
-                .args(options.unencrypted.then_some("--unencrypted"))
-                .args(without_history.then_some("--without-history"))
-                .envs(options.encryption.key_file.map(|file| (BACKUP_KEY, file)));
+            let mut program = backup::program(app, &options)?;
+            program.args(without_history.then_some("--without-history"));
             Err(launch::replace_process(program.args(["--", &to])))
         }
         ClusterCommand::Restore {
@@ -106,25 +104,15 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
             history,
             host,
         } => {
-            let mut program = launch::find("felix-backup")?;
+            let mut program = restore::program(app, &encryption, &history)?;
             program
-                .arg("restore")
                 .args(dry_run.then_some("--dry-run"))
                 .args(pause_schedules.then_some("--pause-schedules"))
                 .args(data_dir.is_some().then_some("--separate-programs"))
                 .args(share.map(|share| format!("--share={share}")))
-                .args(
-                    history
-                        .history_store
-                        .map(|url| format!("--history-store={url}")),
-                )
-                .args(history.accept_loss.then_some("--accept-loss"))
                 .arg("--dir")
-                .arg(data_dir.unwrap_or(host.dir))
-                .envs(encryption.key_file.map(|file| (BACKUP_KEY, file)));
-            Err(launch::replace_process(
-                program.args(json).args(["--", &from]),
-            ))
+                .arg(data_dir.unwrap_or(host.dir));
+            Err(launch::replace_process(program.args(["--", &from])))
         }
     }
 }
@@ -323,16 +311,11 @@ async fn list_tenants(
     mut connection: Connection,
 ) -> Result<Vec<TenantRecord>, Failure> {
     let key_file = dir.join(ADMIN_KEY);
-    connection.tenant = Some(ServiceKey::read(&key_file)?.tenant);
+    connection.tenant = Some(ServiceKey::read_private(&key_file)?.tenant);
     connection.service_account_key_file = Some(key_file);
     let mut contexts = Contexts::default();
     contexts.add("host", connection, OnNameClash::Replace)?;
-    let settings = Settings::resolve(
-        &SettingOrigins::default(),
-        Connection::default(),
-        &contexts,
-        None,
-    )?;
+    let settings = Settings::resolve(crate::cli::ConnectionOptions::default(), &contexts, None)?;
     let api = app.controlplane(&settings).await?;
     api.fetch_all(routes::tenants()).await
 }

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::RotationStep;
 use crate::health::{HostProblem, StuckWork};
-use crate::history::HistoryStore;
 
 /// The state of a `felix-host`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,36 +84,6 @@ impl CertificateChange {
             Self::CancelRotation {} => "cancel the rotation",
         }
     }
-}
-
-/// A copy of a standalone broker's shards in a directory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardsCopied {
-    /// The version of this answer.
-    pub version: u32,
-    pub node_id: String,
-    pub directory: PathBuf,
-    pub shards: Vec<ShardCopied>,
-    /// Whether the logs may hold transactions or history, which older releases cannot restore.
-    #[serde(default)]
-    pub needs_new_format: bool,
-    /// The store from which the caller must copy the objects that the logs list.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub history: Option<HistoryStore>,
-}
-
-/// The copy of a shard's data log. A backup's manifest stores it too.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardCopied {
-    /// `tenant/namespace/stream`, or `cache tenant/namespace/cache`.
-    pub stream: String,
-    pub incarnation: u64,
-    pub shard: u32,
-    /// The oldest offset in the copy.
-    pub start: u64,
-    /// The first offset that is not in the copy.
-    pub end: u64,
-    pub bytes: u64,
 }
 
 /// The shards that one broker has on disk or in service.

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use felix_backup::{Failure, Part, Writer};
+use felix_controlplane_client::routes::quote;
 use felix_meta::{BrokerRecord, Catalogue};
 use felix_model::Remedy;
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -53,11 +54,7 @@ impl Cluster<'_> {
             until,
         } = shard;
         let holds = format!("{resource}/{index}");
-        // Omit `until` when it is not needed, because hosts of older releases reject unknown fields.
-        let body = match until {
-            Some(until) => json!({ "resource": resource, "shard": index, "until": until }),
-            None => json!({ "resource": resource, "shard": index }),
-        };
+        let body = json!({ "resource": resource, "shard": index, "until": until });
         let mut deadline = None;
         loop {
             let catalogue = newest.lock().await.clone();
@@ -138,10 +135,24 @@ impl Cluster<'_> {
             };
             match copied {
                 Err(next @ Failure::Unavailable(_)) => failure = next,
+                Err(Failure::Refused(_)) if self.admin_url.is_some() => {
+                    return Box::pin(self.copy_local_ledger(backup)).await;
+                }
                 outcome => return outcome,
             }
         }
         Err(failure)
+    }
+
+    /// Has a control plane on this machine write its ledger into a directory. It does that for a broker's token too,
+    /// because only its own user can read the copy.
+    async fn copy_local_ledger(&self, backup: &Writer) -> Result<Part, Failure> {
+        let scratch = backup.scratch()?;
+        let to = scratch.path().join("controlplane");
+        let url = self.connection.controlplane_url.trim_end_matches('/');
+        let url = format!("{url}/v1/system/backup?to={}", quote(&to.to_string_lossy()));
+        send(self.http.post(url).bearer_auth(self.token().await?)).await?;
+        backup.add_directory(scratch.path()).await
     }
 
     /// Gives up a request once the control plane finds its broker down. A frozen process keeps its connections open.

@@ -10,7 +10,7 @@ use felix_backup::{Failure, Part, Source, Writer};
 use felix_meta::backup::{
     BackupId, Ends, NOTING, PAUSE_MS_FIRST, PAUSE_MS_MAX, RENEW_MS, ShardEnd, Step, confirmed,
 };
-use felix_meta::{BrokerRecord, Catalogue, STORAGE_QUOTAS, TRANSACTIONS};
+use felix_meta::{BrokerRecord, Catalogue};
 use felix_model::Remedy;
 use futures_util::future::{join_all, try_join_all};
 use serde_json::{Value, json};
@@ -32,9 +32,6 @@ impl Cluster<'_> {
     /// Whether a transaction was ever begun. A wrong `false` is safe, because hosts then refuse the copy.
     pub(super) async fn uses_transactions(&self) -> Result<bool, Failure> {
         let catalogue = self.catalogue().await?;
-        if catalogue.cluster().awaits_finalize(TRANSACTIONS) {
-            return Ok(false);
-        }
         let hosts = live(&catalogue);
         let answers = self.ask(&hosts, BackupId(0), Step::FindTransactions).await;
         Ok(answers.iter().flatten().any(|used| !used.is_empty()))
@@ -122,10 +119,7 @@ impl Cluster<'_> {
         let token = &self.token().await?;
         let limit_ms = *pause_ms;
         let everywhere = async |step| {
-            let mut body = json!({ "backup": backup, "step": step });
-            if let Some(fields) = body.as_object_mut().filter(|_| limit_ms > PAUSE_MS_FIRST) {
-                fields.insert("pause_ms".into(), limit_ms.into());
-            }
+            let body = json!({ "backup": backup, "step": step, "pause_ms": limit_ms });
             let limit = time_for(step) + Duration::from_millis(limit_ms - PAUSE_MS_FIRST);
             let answers = hosts
                 .iter()
@@ -143,10 +137,7 @@ impl Cluster<'_> {
             Ok::<_, Failure>(noted)
         };
         let noted = noting.await;
-        // Hosts of older releases know only the first limit.
-        if began.elapsed() >= Duration::from_millis(limit_ms)
-            && hosts.iter().all(|it| it.features.contains(STORAGE_QUOTAS))
-        {
+        if began.elapsed() >= Duration::from_millis(limit_ms) {
             *pause_ms = PAUSE_MS_MAX.min(2 * limit_ms);
         }
         let noted = noted?;
