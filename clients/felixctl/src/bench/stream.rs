@@ -1,5 +1,6 @@
 //! Creates a temporary stream or cache for a benchmark and deletes it afterwards, unless the user named a stream.
 
+use felix_meta::{Consistency, Delivery, StreamKind, SyncMode};
 use serde_json::{Value, json};
 
 use crate::cli::Common;
@@ -9,9 +10,9 @@ use crate::settings::Settings;
 
 /// The settings of a temporary stream.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Kind<'a> {
+pub(super) struct Kind {
     pub(super) durable: bool,
-    pub(super) sync: Option<&'a str>,
+    pub(super) sync: Option<SyncMode>,
     pub(super) shards: u32,
 }
 
@@ -29,7 +30,7 @@ impl Stream {
         app: &App,
         settings: &Settings,
         common: &Common,
-        kind: Kind<'_>,
+        kind: Kind,
     ) -> Result<Self, Failure> {
         if let Some(name) = &common.stream {
             return Ok(Self {
@@ -46,12 +47,15 @@ impl Stream {
         settings: &Settings,
         copies: u32,
     ) -> Result<Self, Failure> {
-        let consistency = if copies > 1 { "Quorum" } else { "Leader" };
+        let consistency = match copies > 1 {
+            true => Consistency::Quorum,
+            false => Consistency::Leader,
+        };
         let spec = |name: &str| {
             json!({
                 "cache": name,
                 "shards": 1,
-                "sync": "periodic",
+                "sync": SyncMode::Periodic,
                 "replication_factor": copies,
                 "consistency": consistency,
             })
@@ -86,19 +90,19 @@ impl Stream {
     }
 }
 
-fn spec(name: &str, kind: Kind<'_>) -> Value {
+fn spec(name: &str, kind: Kind) -> Value {
     let mut spec = json!({
         "stream": name,
-        "kind": "Stream",
+        "kind": StreamKind::Stream,
         "shards": kind.shards,
         "replication_factor": 1,
         "retention": {"max_age_seconds": null, "max_size_bytes": null},
-        "consistency": "Leader",
-        "delivery": "AtLeastOnce",
+        "consistency": Consistency::Leader,
+        "delivery": Delivery::AtLeastOnce,
         "durable": kind.durable,
     });
     if let (Some(spec), Some(sync)) = (spec.as_object_mut(), kind.sync) {
-        spec.insert("sync".into(), sync.into());
+        spec.insert("sync".into(), json!(sync));
     }
     spec
 }

@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
+use felix_meta::SyncMode;
+use serde::Serialize;
+
+use super::choices;
+use super::spelling::one_of;
 
 /// Measure latency, fan-out, ingest, caches, counters and groups.
 #[derive(Clone, Debug, Args)]
@@ -127,8 +132,8 @@ pub struct Ingest {
     #[arg(long, default_value_t = 0, value_name = "PER_SECOND")]
     pub rate: u64,
     /// When the stream flushes to the disk
-    #[arg(long, default_value = "on_commit", value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
-    pub sync: String,
+    #[arg(long, default_value = "on_commit", value_parser = one_of(choices::SYNC), value_name = "MODE")]
+    pub sync: SyncMode,
     /// Shards of the stream
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub shards: u32,
@@ -144,8 +149,8 @@ pub struct CacheBench {
     #[command(flatten)]
     pub common: Common,
     /// The operation to measure
-    #[arg(long, default_value = "get", value_parser = ["get", "put"], value_name = "OPERATION")]
-    pub operation: String,
+    #[arg(long, default_value = "get", value_name = "OPERATION")]
+    pub operation: CacheOperation,
     /// Clients, each with one call in flight
     #[arg(long, default_value_t = 50, value_name = "N")]
     pub clients: usize,
@@ -209,4 +214,12 @@ pub struct WatchBench {
     /// Keys the cache holds
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     pub keys: u64,
+}
+
+/// The call that `bench cache` measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum CacheOperation {
+    Get,
+    Put,
 }

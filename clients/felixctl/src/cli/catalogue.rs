@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
+use super::choices;
 use super::cluster::Replication;
 use super::readings::{CacheKeys, CachePut, CacheWatch};
 use super::restore::RestoreSource;
+use super::spelling::one_of;
 use super::template::TemplateCommand;
 use clap::{Args, Subcommand};
+use felix_meta::{Cleanup, Consistency, Delivery, Overflow, SyncMode, Timestamps};
+use felix_model::Routing;
 use serde::Serialize;
 
 /// Commands on streams.
@@ -86,17 +90,16 @@ pub struct StreamCreate {
     #[arg(
         long,
         default_value = "at-least-once",
-        value_parser = ["at-least-once", "at-most-once"],
+        value_parser = one_of(choices::DELIVERY),
         value_name = "GUARANTEE"
     )]
-    #[serde(skip)]
-    pub delivery: String,
+    pub delivery: Delivery,
     /// When written records are flushed to the disk; with periodic, that is four times a second [default: on_commit]
-    #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
-    pub sync: Option<String>,
+    #[arg(long, value_parser = one_of(choices::SYNC), value_name = "MODE")]
+    pub sync: Option<SyncMode>,
     /// How an in-memory stream handles a reader that cannot keep up [default: drop_new]
-    #[arg(long, value_parser = ["drop_new", "drop_old", "block"], value_name = "POLICY")]
-    pub overflow: Option<String>,
+    #[arg(long, value_parser = one_of(choices::OVERFLOW), value_name = "POLICY")]
+    pub overflow: Option<Overflow>,
     /// How long to keep records
     #[arg(long, value_parser = crate::parse::retention_age, value_name = "TIME")]
     #[serde(skip)]
@@ -119,18 +122,18 @@ pub struct StreamCreate {
     pub local_retention_size: Option<u64>,
     /// Delete old records by retention, or keep the latest record of each key
     /// [default: delete]
-    #[arg(long, value_parser = ["delete", "compact", "compact_delete"], value_name = "HOW")]
-    pub cleanup: Option<String>,
+    #[arg(long, value_parser = one_of(choices::CLEANUP), value_name = "HOW")]
+    pub cleanup: Option<Cleanup>,
     /// Timestamp of records from Kafka clients: the producer's (create) or the broker's (append) [default: create]
-    #[arg(long, value_parser = ["create", "append"], value_name = "SOURCE")]
-    pub timestamps: Option<String>,
+    #[arg(long, value_parser = one_of(choices::TIMESTAMPS), value_name = "SOURCE")]
+    pub timestamps: Option<Timestamps>,
     /// Largest record, headers included [default: 1MiB]
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     #[serde(rename = "max_record_bytes")]
     pub max_record_size: Option<u64>,
     /// How keys are mapped to shards; murmur2 matches Kafka's Java client [default: murmur2]
-    #[arg(long, value_parser = ["modulo", "jump_hash", "murmur2"], value_name = "HOW")]
-    pub routing: Option<String>,
+    #[arg(long, value_parser = one_of(choices::ROUTING), value_name = "HOW")]
+    pub routing: Option<Routing>,
     /// Spread records without a key over all shards; otherwise they stay in order on shard 0 [default: false]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub spread_keyless: Option<bool>,
@@ -179,25 +182,23 @@ pub struct StreamSet {
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,
     /// Consistency level recorded with the stream; at either level, a majority of the copies stores each write
-    #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
-    #[serde(skip)]
-    pub consistency: Option<String>,
+    #[arg(long, value_parser = one_of(choices::CONSISTENCY), value_name = "LEVEL")]
+    pub consistency: Option<Consistency>,
     /// Delivery guarantee; only an in-memory stream delivers at most once
-    #[arg(long, value_parser = ["at-least-once", "at-most-once"], value_name = "GUARANTEE")]
-    #[serde(skip)]
-    pub delivery: Option<String>,
+    #[arg(long, value_parser = one_of(choices::DELIVERY), value_name = "GUARANTEE")]
+    pub delivery: Option<Delivery>,
     /// When written records are flushed to the disk
-    #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
-    pub sync: Option<String>,
+    #[arg(long, value_parser = one_of(choices::SYNC), value_name = "MODE")]
+    pub sync: Option<SyncMode>,
     /// With --durable false: how to handle a reader that cannot keep up; fixed once the stream is in memory
-    #[arg(long, value_parser = ["drop_new", "drop_old", "block"], value_name = "POLICY")]
-    pub overflow: Option<String>,
+    #[arg(long, value_parser = one_of(choices::OVERFLOW), value_name = "POLICY")]
+    pub overflow: Option<Overflow>,
     /// Delete old records by retention, or keep the latest record of each key
-    #[arg(long, value_parser = ["delete", "compact", "compact_delete"], value_name = "HOW")]
-    pub cleanup: Option<String>,
+    #[arg(long, value_parser = one_of(choices::CLEANUP), value_name = "HOW")]
+    pub cleanup: Option<Cleanup>,
     /// Timestamp of records from Kafka clients: the producer's (create) or the broker's (append)
-    #[arg(long, value_parser = ["create", "append"], value_name = "SOURCE")]
-    pub timestamps: Option<String>,
+    #[arg(long, value_parser = one_of(choices::TIMESTAMPS), value_name = "SOURCE")]
+    pub timestamps: Option<Timestamps>,
     /// Largest record, headers included
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     #[serde(rename = "max_record_bytes")]
@@ -306,11 +307,11 @@ pub enum CacheCommand {
         #[arg(long, value_name = "N", required_unless_present_any = ["consistency", "sync"])]
         replication: Option<u32>,
         /// Consistency level recorded with the cache; at either level, a majority of the copies stores each write
-        #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
-        consistency: Option<String>,
+        #[arg(long, value_parser = one_of(choices::CONSISTENCY), value_name = "LEVEL")]
+        consistency: Option<Consistency>,
         /// When writes are flushed to the disk
-        #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
-        sync: Option<String>,
+        #[arg(long, value_parser = one_of(choices::SYNC), value_name = "MODE")]
+        sync: Option<SyncMode>,
     },
     /// Bring a cache back from a cluster's backup
     #[command(
@@ -370,8 +371,8 @@ pub struct CacheCreate {
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub durable: bool,
     /// When writes are flushed to the disk; with periodic, that is four times a second [default: on_commit]
-    #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
-    pub sync: Option<String>,
+    #[arg(long, value_parser = one_of(choices::SYNC), value_name = "MODE")]
+    pub sync: Option<SyncMode>,
     /// Memory that each shard of an in-memory cache may use before it evicts keys [default: 64MiB]
     #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
     pub memory_size: Option<u64>,

@@ -1,6 +1,10 @@
 //! Arguments of the commands for brokers, shards and replication.
 
 use clap::{Args, Subcommand};
+use felix_meta::Consistency;
+
+use super::choices;
+use super::spelling::one_of;
 
 /// Commands on brokers.
 #[derive(Debug, Subcommand)]
@@ -59,7 +63,7 @@ The broker's data directory cannot join the cluster again. To stop a broker for 
     },
     /// Assign to a broker the streams and caches that existed before the cluster was formed
     #[command(after_help = "\
-A new cluster waits for the standalone broker that holds the existing data. Use this only if there
+A new cluster waits for the broker that holds the existing data. Use this only if there
 is no such broker: the streams and caches start empty.")]
     Adopt {
         /// The broker
@@ -86,7 +90,7 @@ pub struct CanStop {
 /// Commands on shards.
 #[derive(Debug, Subcommand)]
 pub enum ShardCommand {
-    /// List shards: health, leaders and replicas in a cluster, offsets on a standalone broker
+    /// List shards with their health, leaders and replicas
     #[command(visible_alias = "list")]
     Ls {
         /// Only shards of this stream
@@ -166,6 +170,6 @@ pub struct Replication {
     pub replication_factor: Option<u32>,
     /// Consistency level recorded with the stream or cache; at either level, a majority of the copies stores each write
     /// [default: quorum with several copies, else leader]
-    #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
-    pub consistency: Option<String>,
+    #[arg(long, value_parser = one_of(choices::CONSISTENCY), value_name = "LEVEL")]
+    pub consistency: Option<Consistency>,
 }

@@ -3,7 +3,9 @@
 
 mod bench;
 mod catalogue;
+mod choices;
 mod cluster;
+mod connection;
 mod console;
 mod data;
 mod group;
@@ -20,14 +22,15 @@ mod template;
 mod transaction;
 
 pub use bench::{
-    Bench, BenchCommand, CacheBench, Common, CounterBench, Fanout, GroupBench, Ingest, Latency,
-    WatchBench,
+    Bench, BenchCommand, CacheBench, CacheOperation, Common, CounterBench, Fanout, GroupBench,
+    Ingest, Latency, WatchBench,
 };
 pub use catalogue::{
     CacheCommand, CacheCreate, NamespaceCommand, NamespaceCreate, StreamCommand, StreamCreate,
     StreamSet, TenantCommand, TenantCreate,
 };
 pub use cluster::{BrokerCommand, CanStop, Replication, ShardCommand, ShardName};
+pub use connection::ConnectionOptions;
 pub use console::Console;
 pub use data::{AckWord, Presentation, Pub, Read, Source, Sub};
 pub use group::{
@@ -62,12 +65,10 @@ use std::path::PathBuf;
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
-use serde::{Deserialize, Serialize};
+pub use felix_connect::Connection;
 
 use crate::exit::EXIT_TABLE;
 use crate::output::Shape;
-use crate::secret::Secret;
-use crate::sign_in::SignIn;
 
 /// Felix from the command line: start a node, publish, subscribe and administer.
 #[derive(Debug, Parser)]
@@ -101,7 +102,7 @@ pub fn command() -> clap::Command {
 pub struct Global {
     /// The addresses and credentials.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionOptions,
     /// Use this named context instead of the selected one
     #[arg(long, global = true, env = "FELIX_CONTEXT", hide_env_values = true, value_name = "NAME", help_heading = GLOBAL)]
     pub context: Option<String>,
@@ -133,117 +134,6 @@ pub struct Global {
 }
 
 const GLOBAL: &str = "Global options";
-const CONNECTION: &str = "Connection (flag > environment > context)";
-
-/// The addresses and credentials. `context add` saves these flags.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-#[command(next_help_heading = CONNECTION)]
-pub struct Connection {
-    /// Credentials file with the addresses, certificates, tenant and key; used instead of the selected context
-    #[arg(long, global = true, env = "FELIX_CREDENTIALS", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials_file: Option<PathBuf>,
-    /// Brokers to try, in order
-    #[arg(
-        long,
-        global = true,
-        env = "FELIX_BROKERS", hide_env_values = true,
-        value_delimiter = ',',
-        value_name = "HOST:PORT,..",
-        help_heading = CONNECTION, hide_short_help = true
-    )]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub brokers: Option<Vec<String>>,
-    /// Tenant to act in
-    #[arg(long, global = true, env = "FELIX_AUTH_TENANT", hide_env_values = true, value_name = "TENANT", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tenant: Option<String>,
-    /// Namespace to act in [default: default]
-    #[arg(short = 'n', long, global = true, env = "FELIX_NAMESPACE", hide_env_values = true, value_name = "NAME", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub namespace: Option<String>,
-    /// Token for brokers; other users of this machine can see it, so prefer --token-file
-    #[arg(
-        long,
-        global = true,
-        env = "FELIX_AUTH_TOKEN", hide_env_values = true,
-        value_name = "TOKEN",
-        help_heading = CONNECTION, hide_short_help = true
-    )]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token: Option<Secret>,
-    /// File with the token for brokers, read again for each connection
-    #[arg(long, global = true, env = "FELIX_AUTH_TOKEN_FILE", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token_file: Option<PathBuf>,
-    /// File with the key of a service account, which is exchanged for tokens
-    #[arg(long, global = true, env = "FELIX_SERVICE_ACCOUNT_KEY_FILE", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub service_account_key_file: Option<PathBuf>,
-    /// Addresses of the control plane, separated by commas
-    #[arg(long, global = true, env = "FELIX_CONTROLPLANE_URL", hide_env_values = true, value_name = "URL", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub controlplane_url: Option<String>,
-    /// Token for the control plane; prefer --controlplane-token-file
-    #[arg(
-        long,
-        global = true,
-        env = "FELIX_CONTROLPLANE_TOKEN", hide_env_values = true,
-        value_name = "TOKEN",
-        help_heading = CONNECTION, hide_short_help = true
-    )]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub controlplane_token: Option<Secret>,
-    /// File with the token for the control plane
-    #[arg(
-        long,
-        global = true,
-        env = "FELIX_CONTROLPLANE_TOKEN_FILE", hide_env_values = true,
-        value_name = "FILE",
-        help_heading = CONNECTION, hide_short_help = true
-    )]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub controlplane_token_file: Option<PathBuf>,
-    /// Certificate authority of the control plane [default: --ca-file and the system's authorities]
-    #[arg(
-        long,
-        global = true,
-        env = "FELIX_CONTROLPLANE_CA", hide_env_values = true,
-        value_name = "FILE",
-        help_heading = CONNECTION, hide_short_help = true
-    )]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub controlplane_ca_file: Option<PathBuf>,
-    /// Certificate authority of the brokers and the control plane
-    #[arg(long, global = true, env = "FELIX_CA_FILE", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ca_file: Option<PathBuf>,
-    /// Certificate chain (PEM) presented to brokers and to an https control plane, leaf first
-    #[arg(long, visible_alias = "client-cert", global = true, env = "FELIX_CLIENT_CERT_FILE", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(
-        default,
-        alias = "client_cert",
-        skip_serializing_if = "Option::is_none"
-    )]
-    pub client_cert_file: Option<PathBuf>,
-    /// Private key (PEM) of the client certificate
-    #[arg(long, visible_alias = "client-key", global = true, env = "FELIX_CLIENT_KEY_FILE", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, alias = "client_key", skip_serializing_if = "Option::is_none")]
-    pub client_key_file: Option<PathBuf>,
-    /// Name in the brokers' certificate [default: the name or IP address that is dialled]
-    #[arg(long, global = true, env = "FELIX_SERVER_NAME", hide_env_values = true, value_name = "NAME", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub server_name: Option<String>,
-    /// Metrics and administration listener of the broker, for backup and shard ls
-    #[arg(long, global = true, env = "FELIX_BROKER_ADMIN_URL", hide_env_values = true, value_name = "URL", help_heading = CONNECTION, hide_short_help = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub broker_admin_url: Option<String>,
-    /// The options of the last `login`. If they are set, the context uses that sign-in's tokens.
-    #[arg(skip)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sign_in: Option<SignIn>,
-}
 
 /// The top-level commands.
 #[derive(Debug, Subcommand)]

@@ -41,6 +41,17 @@ pub(crate) fn same_word(one: &str, other: &str) -> bool {
         .eq_ignore_ascii_case(&other.replace(['-', '_'], ""))
 }
 
+/// Parses one of these words, in any spelling, into its value.
+pub(super) fn one_of<T: Copy + Send + Sync + 'static>(
+    choices: &'static [(&'static str, T)],
+) -> impl TypedValueParser<Value = T> {
+    let words = PossibleValuesParser::new(choices.iter().map(|(word, _)| *word));
+    Choice(words).try_map(move |typed| {
+        let found = choices.iter().find(|(word, _)| same_word(word, &typed));
+        found.map(|(_, value)| *value).ok_or("unknown choice")
+    })
+}
+
 #[derive(Clone)]
 struct Choice(PossibleValuesParser);
 

@@ -3,10 +3,10 @@
 use felix_controlplane_client::routes;
 use felix_meta::Consistency;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::Collection;
-use super::stream::{pascal, put};
+use super::stream::put;
 use crate::cli::Replication;
 use crate::exit::Failure;
 
@@ -40,11 +40,11 @@ impl Replication {
             None if is_durable => default_copies(all).await?,
             copies => copies,
         };
-        let consistency = match (&self.consistency, existing) {
-            (Some(given), _) => json!(pascal(given)),
-            (None, Some(existing)) => json!(existing.consistency),
-            (None, None) if copies > Some(1) => json!(Consistency::Quorum),
-            (None, None) => json!(Consistency::Leader),
+        let consistency = match (self.consistency, existing) {
+            (Some(given), _) => given,
+            (None, Some(existing)) => existing.consistency,
+            (None, None) if copies > Some(1) => Consistency::Quorum,
+            (None, None) => Consistency::Leader,
         };
         if let Some(body) = body.as_object_mut() {
             put(body, "replication_factor", copies);

@@ -8,7 +8,8 @@ use std::slice;
 
 use felix_meta::StreamRecord;
 use felix_model::Routing;
-use serde_json::{Map, Value};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
 
 pub(super) use self::body::check_delivery;
 use self::body::{create_body, set_body};
@@ -19,7 +20,6 @@ use crate::cli::{StreamCommand, StreamCreate, StreamSet};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::{Report, counted};
-use crate::parse::show_size;
 
 /// A smaller retention size probably lacks its unit.
 const RETENTION_BYTES_PLAUSIBLE: u64 = 64 << 10;
@@ -159,14 +159,14 @@ impl Streams<'_> {
     }
 
     async fn create(&self, create: &StreamCreate) -> Result<(), Failure> {
-        check_delivery(&create.delivery, create.durable)?;
+        check_delivery(create.delivery, create.durable)?;
         let mut body = create_body(create);
         // An existing stream keeps its routing, so that repeating a create succeeds.
         if create.routing.is_none()
             && self.all.get::<Value>(&create.stream).await.is_err()
             && let Some(body) = body.as_object_mut()
         {
-            put(body, "routing", Some(Routing::Murmur2.as_str()));
+            put(body, "routing", Some(Routing::Murmur2));
         }
         create
             .replication
@@ -191,7 +191,7 @@ impl Streams<'_> {
 
     async fn set(&self, set: &StreamSet) -> Result<(), Failure> {
         let found = self.find(&set.stream).await?;
-        if let Some(delivery) = &set.delivery {
+        if let Some(delivery) = set.delivery {
             check_delivery(delivery, set.durable.unwrap_or(found.durable))?;
         }
         let body = set_body(set, &found)?;
@@ -218,32 +218,15 @@ impl Streams<'_> {
     }
 }
 
-pub(super) fn put(body: &mut Map<String, Value>, name: &str, value: Option<impl Into<Value>>) {
+pub(super) fn put(body: &mut Map<String, Value>, name: &str, value: Option<impl Serialize>) {
     if let Some(value) = value {
-        body.insert(name.to_owned(), value.into());
+        body.insert(name.to_owned(), json!(value));
     }
-}
-
-/// Converts a word to the control plane's spelling, such as `at-least-once` to `AtLeastOnce`.
-pub(super) fn pascal(word: &str) -> String {
-    word.split('-')
-        .map(|part| {
-            let mut letters = part.chars();
-            letters.next().map_or_else(String::new, |first| {
-                first.to_uppercase().collect::<String>() + letters.as_str()
-            })
-        })
-        .collect()
-}
-
-pub(super) fn show_bytes(value: &Value) -> String {
-    value.as_u64().map_or_else(|| "-".into(), show_size)
 }
 
 #[cfg(test)]
 mod tests {
     use felix_meta::SyncMode;
-    use serde_json::json;
 
     use super::*;
 

@@ -5,7 +5,7 @@ pub(super) mod keys;
 use felix_meta::CacheRecord;
 use serde_json::json;
 
-use super::stream::{pascal, put};
+use super::stream::put;
 use super::{App, Collection, launch, restore_one};
 use crate::cli::CacheCommand;
 use crate::confirm;
@@ -99,7 +99,6 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
             consistency,
             sync,
         } => {
-            let consistency = consistency.as_deref().map(pascal);
             let mut body = json!({ "replication_factor": replication, "consistency": consistency });
             if let Some(body) = body.as_object_mut() {
                 put(body, "sync", sync);

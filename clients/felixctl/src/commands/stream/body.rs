@@ -1,11 +1,11 @@
 //! Builds the request bodies of `stream create` and `stream set` from their flags.
 
-use felix_meta::{Retention, StreamKind, StreamRecord};
+use felix_meta::{Delivery, Retention, StreamKind, StreamRecord};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{pascal, put};
-use crate::cli::{StreamCreate, StreamSet, same_word};
+use super::put;
+use crate::cli::{StreamCreate, StreamSet};
 use crate::exit::Failure;
 use crate::parse::{retention_age, size};
 
@@ -16,9 +16,12 @@ fn plain_flags(flags: &impl Serialize) -> Map<String, Value> {
     body
 }
 
-/// Refuses a guarantee that the stream would not keep. The control plane of an older release accepts it.
-pub(in crate::commands) fn check_delivery(delivery: &str, is_durable: bool) -> Result<(), Failure> {
-    if is_durable && same_word(delivery, "at-most-once") {
+/// Refuses a guarantee that the stream would not keep. The control plane of 55996a6f accepts it.
+pub(in crate::commands) fn check_delivery(
+    delivery: Delivery,
+    is_durable: bool,
+) -> Result<(), Failure> {
+    if is_durable && delivery == Delivery::AtMostOnce {
         let message = "a durable stream cannot deliver at most once, because its groups retry jobs";
         return Err(Failure::usage(message).with_hint(
             "to run no job twice, use `felixctl group policy STREAM GROUP --attempts 1`",
@@ -39,7 +42,6 @@ pub(super) fn create_body(create: &StreamCreate) -> Value {
     let mut body = plain_flags(create);
     body.insert("kind".into(), json!(StreamKind::Stream));
     body.insert("retention".into(), json!(retention));
-    body.insert("delivery".into(), pascal(&create.delivery).into());
     put(&mut body, "history", create.history.then_some(true));
     if local != Retention::default() {
         body.insert("local_retention".into(), json!(local));
@@ -55,7 +57,7 @@ fn limits(
     age: Option<&str>,
     size_flag: &'static str,
     bytes: Option<&str>,
-) -> Result<Option<Value>, Failure> {
+) -> Result<Option<Retention>, Failure> {
     if age.or(bytes).is_none() {
         return Ok(None);
     }
@@ -69,10 +71,10 @@ fn limits(
         Some("default") => None,
         Some(text) => Some(size(text).map_err(bad(size_flag))?),
     };
-    Ok(Some(json!(Retention {
+    Ok(Some(Retention {
         max_age_seconds,
-        max_size_bytes
-    })))
+        max_size_bytes,
+    }))
 }
 
 /// Builds the body for `stream set`.
@@ -94,12 +96,6 @@ pub(super) fn set_body(set: &StreamSet, found: &StreamRecord) -> Result<Value, F
         set.local_retention_size.as_deref(),
     )?;
     put(&mut body, "local_retention", local);
-    put(
-        &mut body,
-        "consistency",
-        set.consistency.as_deref().map(pascal),
-    );
-    put(&mut body, "delivery", set.delivery.as_deref().map(pascal));
     let covers = set.retention_covers_commits.then_some(true);
     put(&mut body, "retention_covers_commits", covers);
     if body.is_empty() {
@@ -123,7 +119,7 @@ mod tests {
     fn parse(verb: &str, args: &[&str]) -> StreamCommand {
         let start = ["felixctl", "stream", verb];
         let line = start.iter().chain(args).map(|arg| (*arg).into());
-        let (Cli { command, .. }, _) = crate::parse(line.collect()).expect("a good command line");
+        let Cli { command, .. } = crate::parse(line.collect()).expect("a good command line");
         let Command::Stream(command) = command else {
             panic!("another command");
         };

@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::path::Path;
 
-use felix_meta::{StreamSpec, TemplateSpec};
+use felix_meta::{Delivery, StreamSpec, TemplateSpec};
+use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
 use crate::cli::same_word;
@@ -49,7 +50,7 @@ pub(in crate::commands) fn complete(
                     .map_err(|why| format!("{name}: {why}"))?;
             }
             let is_durable = part.get("durable") != Some(&Value::Bool(false));
-            if let Some(delivery) = part.get("delivery").and_then(Value::as_str) {
+            if let Some(Ok(delivery)) = part.get("delivery").map(Delivery::deserialize) {
                 check_delivery(delivery, is_durable).map_err(|failure| failure.message)?;
             }
             if let Some(copies) = if is_durable { copies } else { Some(1) } {
