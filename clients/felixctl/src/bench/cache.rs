@@ -5,35 +5,36 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use felix_client::Cache;
-use serde_json::json;
 
 use super::closed::{self, Loops, Random};
 use super::stream::Stream;
 use super::{Clients, Machine, shown};
-use crate::cli::CacheBench;
+use crate::cli::{CacheBench, CacheOperation};
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Report, row, show_bytes};
 use crate::settings::Settings;
 
-const FIELDS: &[Field] = &[
-    shown::thousands("per_second"),
-    shown::rounded("p50_us"),
-    shown::rounded("p90_us"),
-    shown::rounded("p99_us"),
-    shown::rounded("p999_us"),
-    shown::rounded("max_us"),
-    Field::plain("operation"),
-    shown::thousands("calls"),
-    Field::plain("seconds"),
-    Field::plain("clients"),
-    Field::plain("connections"),
-    Field::plain("replication"),
-    shown::thousands("keys"),
-    shown::bytes("payload_bytes"),
-    Field::plain("threads"),
-    shown::MACHINE,
-];
+row! {
+    struct Row {
+        per_second: f64 => format(shown::thousands),
+        p50_us: f64 => format(shown::rounded),
+        p90_us: f64 => format(shown::rounded),
+        p99_us: f64 => format(shown::rounded),
+        p999_us: f64 => format(shown::rounded),
+        max_us: f64 => format(shown::rounded),
+        operation: CacheOperation,
+        calls: u64 => format(shown::thousands),
+        seconds: f64,
+        clients: usize,
+        connections: usize,
+        replication: u32,
+        keys: u64 => format(shown::thousands),
+        payload_bytes: u64 => format(show_bytes),
+        threads: usize,
+        machine: Machine => format(shown::machine),
+    }
+}
 
 /// The number of concurrent calls that fill the cache.
 const FILLING: u64 = 256;
@@ -66,7 +67,7 @@ async fn measure(
     if let Some(cache) = caches.first() {
         fill(cache, args.keys, &value).await?;
     }
-    let puts = args.operation == "put";
+    let puts = args.operation == CacheOperation::Put;
     let workers = caches.into_iter().enumerate().map(|(number, cache)| {
         let value = value.clone();
         let keys = args.keys;
@@ -87,21 +88,25 @@ async fn measure(
     });
     let measured = closed::run(&args.common, workers).await?;
     clients.close().await;
-    let mut report = json!({
-        "per_second": measured.per_second(),
-        "operation": args.operation,
-        "calls": measured.done,
-        "seconds": measured.seconds,
-        "clients": args.clients,
-        "connections": args.connections,
-        "replication": args.replication,
-        "keys": args.keys,
-        "payload_bytes": args.common.payload_bytes,
-        "threads": args.common.threads,
-        "machine": Machine::detect(),
-    });
-    shown::put_all(&mut report, &measured.times);
-    Ok(Report::one("felixctl.bench.cache/1", FIELDS, &report))
+    let row = Row {
+        per_second: measured.per_second(),
+        operation: args.operation,
+        calls: measured.done,
+        seconds: measured.seconds,
+        clients: args.clients,
+        connections: args.connections,
+        replication: args.replication,
+        keys: args.keys,
+        payload_bytes: args.common.payload_bytes,
+        threads: args.common.threads,
+        machine: Machine::detect(),
+        p50_us: measured.times.p50_us,
+        p90_us: measured.times.p90_us,
+        p99_us: measured.times.p99_us,
+        p999_us: measured.times.p999_us,
+        max_us: measured.times.max_us,
+    };
+    Ok(Report::of("felixctl.bench.cache/1", &row))
 }
 
 /// Builds a value of `bytes` bytes.

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use serde_json::json;
-
 use super::cache::{for_each_key, key};
 use super::closed::{self, Loops, Random};
 use super::stream::Stream;
@@ -12,25 +10,27 @@ use super::{Clients, Machine, shown};
 use crate::cli::CounterBench;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Report, row};
 use crate::settings::Settings;
 
-const FIELDS: &[Field] = &[
-    shown::thousands("per_second"),
-    shown::rounded("p50_us"),
-    shown::rounded("p90_us"),
-    shown::rounded("p99_us"),
-    shown::rounded("p999_us"),
-    shown::rounded("max_us"),
-    shown::thousands("additions"),
-    Field::plain("seconds"),
-    Field::plain("clients"),
-    Field::plain("connections"),
-    Field::plain("in_flight"),
-    shown::thousands("keys"),
-    Field::plain("threads"),
-    shown::MACHINE,
-];
+row! {
+    struct Row {
+        per_second: f64 => format(shown::thousands),
+        p50_us: f64 => format(shown::rounded),
+        p90_us: f64 => format(shown::rounded),
+        p99_us: f64 => format(shown::rounded),
+        p999_us: f64 => format(shown::rounded),
+        max_us: f64 => format(shown::rounded),
+        additions: u64 => format(shown::thousands),
+        seconds: f64,
+        clients: usize,
+        connections: usize,
+        in_flight: usize,
+        keys: u64 => format(shown::thousands),
+        threads: usize,
+        machine: Machine => format(shown::machine),
+    }
+}
 
 pub(super) async fn run(
     app: &App,
@@ -79,17 +79,21 @@ async fn measure(
     });
     let measured = closed::run(&args.common, workers).await?;
     clients.close().await;
-    let mut report = json!({
-        "per_second": measured.per_second(),
-        "additions": measured.done,
-        "seconds": measured.seconds,
-        "clients": args.clients,
-        "connections": args.connections,
-        "in_flight": args.in_flight,
-        "keys": args.keys,
-        "threads": args.common.threads,
-        "machine": Machine::detect(),
-    });
-    shown::put_all(&mut report, &measured.times);
-    Ok(Report::one("felixctl.bench.counter/1", FIELDS, &report))
+    let row = Row {
+        per_second: measured.per_second(),
+        additions: measured.done,
+        seconds: measured.seconds,
+        clients: args.clients,
+        connections: args.connections,
+        in_flight: args.in_flight,
+        keys: args.keys,
+        threads: args.common.threads,
+        machine: Machine::detect(),
+        p50_us: measured.times.p50_us,
+        p90_us: measured.times.p90_us,
+        p99_us: measured.times.p99_us,
+        p999_us: measured.times.p999_us,
+        max_us: measured.times.max_us,
+    };
+    Ok(Report::of("felixctl.bench.counter/1", &row))
 }

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use felix_client::{Ack, Publisher, Receipt, Subscription};
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -19,28 +18,30 @@ use super::{Machine, SILENCE_MAX, Times, connect, lost, reader, shown};
 use crate::cli::Fanout;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Report, row, show_bytes};
 use crate::progress;
 use crate::settings::Settings;
 
-const FIELDS: &[Field] = &[
-    shown::thousands("deliveries_per_second"),
-    shown::rounded("mb_per_second"),
-    shown::thousands("publishes_per_second"),
-    shown::rounded("delivered_p50_us"),
-    shown::rounded("delivered_p99_us"),
-    shown::thousands("deliveries"),
-    shown::thousands("lost"),
-    Field::plain("seconds"),
-    Field::plain("fanout"),
-    Field::plain("sub_connections"),
-    Field::plain("batch"),
-    Field::plain("window"),
-    shown::bytes("payload_bytes"),
-    Field::plain("durable"),
-    Field::plain("threads"),
-    shown::MACHINE,
-];
+row! {
+    struct Row {
+        deliveries_per_second: f64 => format(shown::thousands),
+        mb_per_second: f64 => format(shown::rounded),
+        publishes_per_second: f64 => format(shown::thousands),
+        delivered_p50_us: f64 => format(shown::rounded),
+        delivered_p99_us: f64 => format(shown::rounded),
+        deliveries: u64 => format(shown::thousands),
+        lost: u64 => format(shown::thousands),
+        seconds: f64,
+        fanout: usize,
+        sub_connections: usize,
+        batch: usize,
+        window: u64,
+        payload_bytes: u64 => format(show_bytes),
+        durable: bool,
+        threads: usize,
+        machine: Machine => format(shown::machine),
+    }
+}
 
 /// The maximum number of unacknowledged publishes. The publisher's rate is limited by the window, not by this value.
 const ACKS_OUTSTANDING: usize = 64;
@@ -249,24 +250,25 @@ impl FanoutState {
     fn report(&self, args: &Fanout, totals: &Totals) -> Report {
         let times = self.times.lock().percentiles();
         let per_second = totals.deliveries as f64 / totals.seconds;
-        let mut report = json!({
-            "deliveries_per_second": per_second.round(),
-            "mb_per_second": per_second * args.common.payload_bytes as f64 / 1e6,
-            "publishes_per_second": (totals.published as f64 / totals.seconds).round(),
-            "deliveries": totals.deliveries,
-            "lost": totals.lost,
-            "seconds": totals.seconds,
-            "fanout": args.fanout,
-            "sub_connections": args.sub_connections,
-            "batch": args.batch,
-            "window": totals.window,
-            "payload_bytes": args.common.payload_bytes,
-            "durable": args.durable,
-            "threads": args.common.threads,
-            "machine": Machine::detect(),
-        });
-        shown::put_percentiles(&mut report, "delivered", &times);
-        Report::one("felixctl.bench.fanout/1", FIELDS, &report)
+        let row = Row {
+            deliveries_per_second: per_second.round(),
+            mb_per_second: per_second * args.common.payload_bytes as f64 / 1e6,
+            publishes_per_second: (totals.published as f64 / totals.seconds).round(),
+            deliveries: totals.deliveries,
+            lost: totals.lost,
+            seconds: totals.seconds,
+            fanout: args.fanout,
+            sub_connections: args.sub_connections,
+            batch: args.batch,
+            window: totals.window,
+            payload_bytes: args.common.payload_bytes,
+            durable: args.durable,
+            threads: args.common.threads,
+            machine: Machine::detect(),
+            delivered_p50_us: times.p50_us,
+            delivered_p99_us: times.p99_us,
+        };
+        Report::of("felixctl.bench.fanout/1", &row)
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use felix_client::{Claim, Client, Group, PollOptions};
-use serde_json::json;
+use felix_meta::SyncMode;
 
 use super::cache::payload;
 use super::closed::{self, Loops};
@@ -15,23 +15,25 @@ use super::{Clients, Machine, shown};
 use crate::cli::GroupBench;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Report, row, show_bytes};
 use crate::settings::Settings;
 
-const FIELDS: &[Field] = &[
-    shown::thousands("per_second"),
-    shown::rounded("poll_and_ack_p50_us"),
-    shown::rounded("poll_and_ack_p99_us"),
-    shown::rounded("poll_and_ack_max_us"),
-    shown::thousands("records"),
-    Field::plain("seconds"),
-    Field::plain("workers"),
-    Field::plain("connections"),
-    Field::plain("poll"),
-    shown::bytes("payload_bytes"),
-    Field::plain("threads"),
-    shown::MACHINE,
-];
+row! {
+    struct Row {
+        per_second: f64 => format(shown::thousands),
+        poll_and_ack_p50_us: f64 => format(shown::rounded),
+        poll_and_ack_p99_us: f64 => format(shown::rounded),
+        poll_and_ack_max_us: f64 => format(shown::rounded),
+        records: u64 => format(shown::thousands),
+        seconds: f64,
+        workers: usize,
+        connections: usize,
+        poll: u32,
+        payload_bytes: u64 => format(show_bytes),
+        threads: usize,
+        machine: Machine => format(shown::machine),
+    }
+}
 
 /// The records per batch while the stream is filled. `FILLING` is the number of batches in flight.
 const FILLED_AT_ONCE: u64 = 256;
@@ -49,7 +51,7 @@ pub(super) async fn run(
     }
     let kind = Kind {
         durable: true,
-        sync: Some("periodic"),
+        sync: Some(SyncMode::Periodic),
         shards: 1,
     };
     let stream = Stream::open(app, settings, &args.common, kind).await?;
@@ -80,19 +82,21 @@ async fn measure(
     });
     let measured = closed::run(&args.common, workers).await?;
     clients.close().await;
-    let mut report = json!({
-        "per_second": measured.per_second(),
-        "records": measured.done,
-        "seconds": measured.seconds,
-        "workers": args.workers,
-        "connections": args.connections,
-        "poll": args.poll,
-        "payload_bytes": args.common.payload_bytes,
-        "threads": args.common.threads,
-        "machine": Machine::detect(),
-    });
-    shown::put_percentiles(&mut report, "poll_and_ack", &measured.times);
-    Ok(Report::one("felixctl.bench.group/1", FIELDS, &report))
+    let row = Row {
+        per_second: measured.per_second(),
+        records: measured.done,
+        seconds: measured.seconds,
+        workers: args.workers,
+        connections: args.connections,
+        poll: args.poll,
+        payload_bytes: args.common.payload_bytes,
+        threads: args.common.threads,
+        machine: Machine::detect(),
+        poll_and_ack_p50_us: measured.times.p50_us,
+        poll_and_ack_p99_us: measured.times.p99_us,
+        poll_and_ack_max_us: measured.times.max_us,
+    };
+    Ok(Report::of("felixctl.bench.group/1", &row))
 }
 
 /// Publishes the records that the workers will consume.

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use felix_client::{Publisher, Receipt};
+use felix_meta::SyncMode;
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::JoinSet;
 
@@ -18,33 +18,35 @@ use super::{Machine, Times, connect, shown};
 use crate::cli::Ingest;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Report, row, show_bytes};
 use crate::progress;
 use crate::settings::Settings;
 
-const FIELDS: &[Field] = &[
-    shown::thousands("records_per_second"),
-    shown::rounded("mb_per_second"),
-    shown::rounded("ack_p50_us"),
-    shown::rounded("ack_p90_us"),
-    shown::rounded("ack_p99_us"),
-    shown::rounded("ack_p999_us"),
-    shown::rounded("ack_max_us"),
-    shown::rounded("longest_silence_us"),
-    shown::thousands("records"),
-    Field::plain("seconds"),
-    Field::plain("publishers"),
-    Field::plain("connections"),
-    Field::plain("in_flight"),
-    Field::plain("batch"),
-    Field::plain("rate"),
-    shown::bytes("payload_bytes"),
-    Field::plain("durable"),
-    Field::plain("sync"),
-    Field::plain("shards"),
-    Field::plain("threads"),
-    shown::MACHINE,
-];
+row! {
+    struct Row {
+        records_per_second: f64 => format(shown::thousands),
+        mb_per_second: f64 => format(shown::rounded),
+        ack_p50_us: f64 => format(shown::rounded),
+        ack_p90_us: f64 => format(shown::rounded),
+        ack_p99_us: f64 => format(shown::rounded),
+        ack_p999_us: f64 => format(shown::rounded),
+        ack_max_us: f64 => format(shown::rounded),
+        longest_silence_us: f64 => format(shown::rounded),
+        records: u64 => format(shown::thousands),
+        seconds: f64,
+        publishers: usize,
+        connections: usize,
+        in_flight: usize,
+        batch: usize,
+        rate: u64,
+        payload_bytes: u64 => format(show_bytes),
+        durable: bool,
+        sync: Option<SyncMode>,
+        shards: u32,
+        threads: usize,
+        machine: Machine => format(shown::machine),
+    }
+}
 
 /// The state that all publishers share.
 #[derive(Debug)]
@@ -67,7 +69,7 @@ pub(super) async fn run(app: &App, settings: &Settings, args: &Ingest) -> Result
             "--publishers, --connections, --in-flight and --batch must be at least 1",
         ));
     }
-    let sync = (!args.memory).then_some(args.sync.as_str());
+    let sync = (!args.memory).then_some(args.sync);
     let kind = Kind {
         durable: !args.memory,
         sync,
@@ -178,26 +180,30 @@ impl IngestState {
     fn report(&self, args: &Ingest, records: u64, seconds: f64) -> Report {
         let times = self.times.lock().percentiles();
         let per_second = records as f64 / seconds;
-        let mut report = json!({
-            "records_per_second": per_second.round(),
-            "mb_per_second": per_second * args.common.payload_bytes as f64 / 1e6,
-            "longest_silence_us": self.longest_silence.load(Ordering::Relaxed) as f64 / 1e3,
-            "records": records,
-            "seconds": seconds,
-            "publishers": args.publishers,
-            "connections": args.connections,
-            "in_flight": args.in_flight,
-            "batch": args.batch,
-            "rate": args.rate,
-            "payload_bytes": args.common.payload_bytes,
-            "durable": !args.memory,
-            "sync": (!args.memory).then_some(&args.sync),
-            "shards": args.shards,
-            "threads": args.common.threads,
-            "machine": Machine::detect(),
-        });
-        shown::put_percentiles(&mut report, "ack", &times);
-        Report::one("felixctl.bench.ingest/1", FIELDS, &report)
+        let row = Row {
+            records_per_second: per_second.round(),
+            mb_per_second: per_second * args.common.payload_bytes as f64 / 1e6,
+            longest_silence_us: self.longest_silence.load(Ordering::Relaxed) as f64 / 1e3,
+            records,
+            seconds,
+            publishers: args.publishers,
+            connections: args.connections,
+            in_flight: args.in_flight,
+            batch: args.batch,
+            rate: args.rate,
+            payload_bytes: args.common.payload_bytes,
+            durable: !args.memory,
+            sync: (!args.memory).then_some(args.sync),
+            shards: args.shards,
+            threads: args.common.threads,
+            machine: Machine::detect(),
+            ack_p50_us: times.p50_us,
+            ack_p90_us: times.p90_us,
+            ack_p99_us: times.p99_us,
+            ack_p999_us: times.p999_us,
+            ack_max_us: times.max_us,
+        };
+        Report::of("felixctl.bench.ingest/1", &row)
     }
 }
 

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use felix_client::{Publisher, Subscription};
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -20,37 +19,39 @@ use super::{Machine, SILENCE_MAX, Times, connect, lost, reader, shown};
 use crate::cli::Latency;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Report, row, show_bytes};
 use crate::progress;
 use crate::settings::Settings;
 
 /// How long a slow subscriber takes for each record.
 const SLOW_DELAY: Duration = Duration::from_millis(20);
 
-const FIELDS: &[Field] = &[
-    shown::rounded("delivered_p50_us"),
-    shown::rounded("delivered_p90_us"),
-    shown::rounded("delivered_p99_us"),
-    shown::rounded("delivered_p999_us"),
-    shown::rounded("delivered_max_us"),
-    shown::rounded("each_p50_us"),
-    shown::rounded("each_p99_us"),
-    shown::rounded("ack_p50_us"),
-    shown::rounded("ack_p99_us"),
-    shown::thousands("publishes_per_second"),
-    shown::thousands("records"),
-    Field::plain("seconds"),
-    Field::plain("fanout"),
-    Field::plain("sub_connections"),
-    Field::plain("slow"),
-    shown::thousands("slow_records"),
-    shown::bytes("payload_bytes"),
-    Field::plain("rate"),
-    Field::plain("pacing"),
-    Field::plain("durable"),
-    Field::plain("threads"),
-    shown::MACHINE,
-];
+row! {
+    struct Row {
+        delivered_p50_us: f64 => format(shown::rounded),
+        delivered_p90_us: f64 => format(shown::rounded),
+        delivered_p99_us: f64 => format(shown::rounded),
+        delivered_p999_us: f64 => format(shown::rounded),
+        delivered_max_us: f64 => format(shown::rounded),
+        each_p50_us: f64 => format(shown::rounded),
+        each_p99_us: f64 => format(shown::rounded),
+        ack_p50_us: f64 => format(shown::rounded),
+        ack_p99_us: f64 => format(shown::rounded),
+        publishes_per_second: f64 => format(shown::thousands),
+        records: u64 => format(shown::thousands),
+        seconds: f64,
+        fanout: usize,
+        sub_connections: usize,
+        slow: usize,
+        slow_records: u64 => format(shown::thousands),
+        payload_bytes: u64 => format(show_bytes),
+        rate: u64,
+        pacing: &'static str,
+        durable: bool,
+        threads: usize,
+        machine: Machine => format(shown::machine),
+    }
+}
 
 /// The state that the publisher and the subscribers share.
 #[derive(Debug)]
@@ -231,29 +232,37 @@ impl Pace {
     }
 
     fn report(&self, args: &Latency, records: u64, seconds: f64) -> Report {
+        let delivered = self.delivered.percentiles();
         let each = self.shared.each.lock().percentiles();
+        let acked = self.acked.percentiles();
         let pacing = match self.interval {
             None => "closed loop: each record is sent once every subscriber has the previous one",
             Some(_) => "steady rate: time spent waiting for the previous record counts as latency",
         };
-        let mut report = json!({
-            "publishes_per_second": (records as f64 / seconds).round(),
-            "records": records,
-            "seconds": seconds,
-            "fanout": args.fanout,
-            "sub_connections": args.sub_connections,
-            "slow": args.slow,
-            "slow_records": self.shared.slow_records.load(Ordering::Relaxed),
-            "payload_bytes": args.common.payload_bytes,
-            "rate": args.rate,
-            "pacing": pacing,
-            "durable": args.durable,
-            "threads": args.common.threads,
-            "machine": Machine::detect(),
-        });
-        shown::put_percentiles(&mut report, "delivered", &self.delivered.percentiles());
-        shown::put_percentiles(&mut report, "each", &each);
-        shown::put_percentiles(&mut report, "ack", &self.acked.percentiles());
-        Report::one("felixctl.bench.latency/1", FIELDS, &report)
+        let row = Row {
+            publishes_per_second: (records as f64 / seconds).round(),
+            records,
+            seconds,
+            fanout: args.fanout,
+            sub_connections: args.sub_connections,
+            slow: args.slow,
+            slow_records: self.shared.slow_records.load(Ordering::Relaxed),
+            payload_bytes: args.common.payload_bytes,
+            rate: args.rate,
+            pacing,
+            durable: args.durable,
+            threads: args.common.threads,
+            machine: Machine::detect(),
+            delivered_p50_us: delivered.p50_us,
+            delivered_p90_us: delivered.p90_us,
+            delivered_p99_us: delivered.p99_us,
+            delivered_p999_us: delivered.p999_us,
+            delivered_max_us: delivered.max_us,
+            each_p50_us: each.p50_us,
+            each_p99_us: each.p99_us,
+            ack_p50_us: acked.p50_us,
+            ack_p99_us: acked.p99_us,
+        };
+        Report::of("felixctl.bench.latency/1", &row)
     }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use serde::Serialize;
 
 /// Latencies are capped at one minute, because anything longer is an outage.
 const LONGEST: Duration = Duration::from_secs(60);
@@ -17,21 +16,14 @@ pub struct Times {
 }
 
 /// Percentiles in microseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Percentiles {
     /// The number of samples.
     pub count: u64,
-    /// Smallest.
-    pub min_us: f64,
-    /// Median.
     pub p50_us: f64,
-    /// The 90th percentile.
     pub p90_us: f64,
-    /// The 99th percentile.
     pub p99_us: f64,
-    /// The 99.9th percentile.
     pub p999_us: f64,
-    /// Largest.
     pub max_us: f64,
 }
 
@@ -75,7 +67,6 @@ impl Times {
         let at = |quantile: f64| micros(self.histogram.value_at_quantile(quantile));
         Percentiles {
             count: self.histogram.len(),
-            min_us: micros(self.histogram.min()),
             p50_us: at(0.5),
             p90_us: at(0.9),
             p99_us: at(0.99),

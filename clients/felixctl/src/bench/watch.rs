@@ -3,7 +3,6 @@
 use std::time::Instant;
 
 use felix_client::WatchSignal;
-use serde_json::json;
 
 use super::cache::{fill, key, payload};
 use super::stream::Stream;
@@ -11,17 +10,19 @@ use super::{Machine, connect, shown};
 use crate::cli::WatchBench;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Report, row, show_bytes};
 use crate::settings::Settings;
 
-const FIELDS: &[Field] = &[
-    shown::rounded("values_ms"),
-    shown::rounded("first_change_ms"),
-    shown::thousands("keys"),
-    shown::bytes("payload_bytes"),
-    Field::plain("threads"),
-    shown::MACHINE,
-];
+row! {
+    struct Row {
+        values_ms: f64 => format(shown::rounded),
+        first_change_ms: f64 => format(shown::rounded),
+        keys: u64 => format(shown::thousands),
+        payload_bytes: u64 => format(show_bytes),
+        threads: usize,
+        machine: Machine => format(shown::machine),
+    }
+}
 
 pub(super) async fn run(
     app: &App,
@@ -66,13 +67,13 @@ async fn measure(
         }
     };
     client.close().await;
-    let report = json!({
-        "values_ms": values_ms,
-        "first_change_ms": first_change_ms,
-        "keys": args.keys,
-        "payload_bytes": args.common.payload_bytes,
-        "threads": args.common.threads,
-        "machine": Machine::detect(),
-    });
-    Ok(Report::one("felixctl.bench.watch/1", FIELDS, &report))
+    let row = Row {
+        values_ms,
+        first_change_ms,
+        keys: args.keys,
+        payload_bytes: args.common.payload_bytes,
+        threads: args.common.threads,
+        machine: Machine::detect(),
+    };
+    Ok(Report::of("felixctl.bench.watch/1", &row))
 }

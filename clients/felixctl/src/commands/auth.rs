@@ -6,25 +6,26 @@ use felix_auth::{
 };
 use felix_model::close_matches;
 use felix_process::text;
-use serde_json::json;
 
 use super::App;
 use super::token::Claims;
 use crate::cli::AuthCommand;
 use crate::credentials::now_seconds;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report};
+use crate::output::row;
 use crate::secret::Secret;
 
 pub(super) async fn run(app: &App, command: &AuthCommand) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("allowed"),
-        Field::plain("because"),
-        Field::plain("action"),
-        Field::plain("object"),
-        Field::plain("tenant"),
-        Field::plain("nearest"),
-    ];
+    row! {
+        struct Row<'a> {
+            allowed: bool,
+            because: String,
+            action: &'a str,
+            object: &'a str,
+            tenant: &'a str,
+            nearest: Vec<String>,
+        }
+    }
     let AuthCommand::Explain { question } = command;
     let (token, action, object) = match question.as_slice() {
         [token, action, object] => (Some(token.as_str()), action, object),
@@ -39,19 +40,17 @@ pub(super) async fn run(app: &App, command: &AuthCommand) -> Result<(), Failure>
     };
     let claims = Claims::decode(token.reveal())?;
     let answer = answer(&claims, &request, now_seconds());
-    let report = Report::one(
+    app.output.one(
         "felixctl.auth.explain/1",
-        FIELDS,
-        &json!({
-            "allowed": answer.allowed,
-            "because": answer.because,
-            "action": action,
-            "object": object,
-            "tenant": claims.tenant(),
-            "nearest": answer.nearest,
-        }),
-    );
-    app.output.report(&report)?;
+        &Row {
+            allowed: answer.allowed,
+            because: answer.because,
+            action,
+            object,
+            tenant: claims.tenant(),
+            nearest: answer.nearest,
+        },
+    )?;
     if answer.allowed {
         return Ok(());
     }
@@ -77,7 +76,7 @@ fn from_stdin() -> Result<Secret, Failure> {
     let text = bytes.and_then(|bytes| text::decode(&bytes));
     let text =
         text.map_err(|error| Failure::usage(format!("the input is not a token: {error}")))?;
-    crate::settings::trimmed(&text)
+    Ok(crate::settings::trimmed(&text)?)
 }
 
 fn request(action: &str, object: &str) -> Result<Permission, Failure> {
@@ -233,6 +232,7 @@ mod tests {
     use super::*;
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    use serde_json::json;
 
     fn verdict(perms: &[&str], action: &str, object: &str) -> AccessVerdict {
         let part = |json: serde_json::Value| URL_SAFE_NO_PAD.encode(json.to_string());

@@ -7,31 +7,32 @@ use felix_meta::http::{BrokerItem, BrokerPatch, Ineligible, Lifecycle};
 use serde::Serialize;
 
 use super::App;
-use super::stream::show_bytes;
 use crate::cli::BrokerCommand;
 use crate::confirm;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Columns as _, Report, row, show_bytes};
 
-const LIST_FIELDS: &[Field] = &[
-    Field::plain("name"),
-    Field::plain("id").wide(),
-    Field::plain("state"),
-    Field::plain("address"),
-    Field::plain("zone"),
-    Field::plain("leaders"),
-    Field::plain("replicas"),
-    Field::plain("mib"),
-    Field::shown("disk_free_bytes", show_bytes),
-    Field::shown("disk_total_bytes", show_bytes).wide(),
-];
-/// The fields that `broker info` adds.
-const DETAIL_FIELDS: &[Field] = &[
-    Field::plain("peer_address"),
-    Field::plain("kafka_address"),
-    Field::plain("disk_id"),
-    Field::plain("fingerprint"),
-];
+row! {
+    struct Row<'a> {
+        name: &'a str,
+        id: u32 => wide(),
+        state: BrokerStatus,
+        address: &'a str,
+        zone: Option<&'a str>,
+        leaders: u32,
+        replicas: u32,
+        mib: u64,
+        disk_free_bytes: Option<u64> => format(show_bytes),
+        disk_total_bytes: Option<u64> => format(show_bytes).wide(),
+        peer_address: &'a str,
+        kafka_address: Option<&'a str>,
+        disk_id: &'a str,
+        fingerprint: &'a str,
+    }
+}
+
+/// The fields that only `broker info` shows.
+const DETAILS: &[&str] = &["peer_address", "kafka_address", "disk_id", "fingerprint"];
 
 pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure> {
     let api = app.controlplane(&app.settings()?).await?;
@@ -41,28 +42,23 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
             let brokers = api.fetch_all(routes::cluster::brokers()).await?;
             app.output.report(&Report::list(
                 "felixctl.broker.ls/1",
-                LIST_FIELDS,
+                &Row::without(DETAILS),
                 brokers.iter().map(|broker| Row::of(broker, is_json)),
             ))?;
             super::doctor::warn_if_stale(app, &api).await;
             if brokers.is_empty() {
-                app.output.say(
-                    "A standalone broker is not listed. `felixctl dev --nodes 3` starts a cluster.",
-                )?;
+                app.output.say("No broker has registered yet.")?;
             } else if brokers.iter().any(waits_for_data) {
                 app.output.say(
                     "No shard is assigned until the broker that holds the existing streams joins: \
-                     restart it with `peer_listen` set. If no broker holds any records, run `felixctl broker adopt NAME`.",
+                     start it. If no broker holds any records, run `felixctl broker adopt NAME`.",
                 )?;
             }
         }
         BrokerCommand::Info { name } => {
             let broker = api.fetch(routes::cluster::broker(&name)).await?;
-            app.output.report(&Report::one(
-                "felixctl.broker.info/1",
-                &[LIST_FIELDS, DETAIL_FIELDS].concat(),
-                &Row::of(&broker, is_json),
-            ))?;
+            app.output
+                .one("felixctl.broker.info/1", &Row::of(&broker, is_json))?;
         }
         BrokerCommand::CanStop(args) => stop::can_stop(app, &api, &args).await?,
         BrokerCommand::Drain { name, wait } => stop::drain(app, &api, &name, wait).await?,
@@ -106,24 +102,6 @@ fn waits_for_data(broker: &BrokerItem) -> bool {
         .placement
         .reasons
         .contains(&Ineligible::WaitingForData)
-}
-
-#[derive(Serialize)]
-struct Row<'a> {
-    name: &'a str,
-    id: u32,
-    state: BrokerStatus,
-    address: &'a str,
-    zone: Option<&'a str>,
-    leaders: u32,
-    replicas: u32,
-    mib: u64,
-    disk_free_bytes: Option<u64>,
-    disk_total_bytes: Option<u64>,
-    peer_address: &'a str,
-    kafka_address: Option<&'a str>,
-    disk_id: &'a str,
-    fingerprint: &'a str,
 }
 
 impl<'a> Row<'a> {

@@ -1,7 +1,7 @@
 //! `commit` and `state get | ls`.
 
 use felix_client::{Client, Error, StateEntry};
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use super::App;
 use super::cache::keys::{print_value, value_of};
@@ -9,14 +9,16 @@ use super::connect::{connect, failure};
 use super::sub::reading::existing;
 use crate::cli::{Commit, StateCommand, ValueSource};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, json_text};
+use crate::output::{json_text, row};
 
-const FIELDS: &[Field] = &[
-    Field::plain("key"),
-    Field::plain("value"),
-    Field::plain("value_encoding"),
-    Field::plain("version"),
-];
+row! {
+    struct EntryRow<'a> {
+        key: &'a str,
+        value: Value,
+        value_encoding: Value,
+        version: Option<u64>,
+    }
+}
 
 /// The parsed `--put` and `--if` arguments of a commit.
 struct Typed {
@@ -25,12 +27,14 @@ struct Typed {
 }
 
 pub(super) async fn run(app: &App, args: &Commit) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("stream"),
-        Field::plain("entity"),
-        Field::plain("offset"),
-        Field::plain("repeated"),
-    ];
+    row! {
+        struct Row<'a> {
+            stream: &'a str,
+            entity: &'a str,
+            offset: u64,
+            repeated: bool,
+        }
+    }
     let typed = Typed {
         puts: args
             .puts
@@ -58,14 +62,13 @@ pub(super) async fn run(app: &App, args: &Commit) -> Result<(), Failure> {
     client.close().await;
     let committed = committed?;
     if app.output.is_json() {
-        let report = json!({
-            "stream": args.stream,
-            "entity": args.entity,
-            "offset": committed.offset,
-            "repeated": committed.repeated,
-        });
-        let report = Report::one("felixctl.commit/1", FIELDS, &report);
-        return Ok(app.output.report(&report)?);
+        let report = Row {
+            stream: &args.stream,
+            entity: &args.entity,
+            offset: committed.offset,
+            repeated: committed.repeated,
+        };
+        return Ok(app.output.one("felixctl.commit/1", &report)?);
     }
     let before = if committed.repeated {
         " (by an earlier attempt)"
@@ -142,16 +145,26 @@ pub(super) async fn state(app: &App, command: &StateCommand) -> Result<(), Failu
                     .with_code("no_entry")
             })?;
             if app.output.is_json() {
-                let report = Report::one("felixctl.state.entry/1", FIELDS, &object(entry));
-                return Ok(app.output.report(&report)?);
+                return Ok(app
+                    .output
+                    .one("felixctl.state.entry/1", &entry_row(entry))?);
             }
             print_value(app, &entry.value)
         }
         StateCommand::Ls { .. } => {
-            let rows = entries.iter().map(object);
-            let report = Report::list("felixctl.state.ls/1", FIELDS, rows);
-            Ok(app.output.report(&report)?)
+            let rows = entries.iter().map(entry_row);
+            Ok(app.output.list("felixctl.state.ls/1", rows)?)
         }
+    }
+}
+
+fn entry_row(entry: &StateEntry) -> EntryRow<'_> {
+    let (value, value_encoding) = json_text(Some(&entry.value));
+    EntryRow {
+        key: &entry.key,
+        value,
+        value_encoding,
+        version: entry.version,
     }
 }
 
@@ -171,16 +184,6 @@ async fn read(client: &Client, command: &StateCommand) -> Result<Vec<StateEntry>
             prefix,
         } => client.state(stream, entity.clone())?.list(prefix).await?,
     })
-}
-
-fn object(entry: &StateEntry) -> Map<String, Value> {
-    let (value, encoding) = json_text(Some(&entry.value));
-    let mut object = Map::new();
-    object.insert("key".into(), entry.key.clone().into());
-    object.insert("value".into(), value);
-    object.insert("value_encoding".into(), encoding);
-    object.insert("version".into(), entry.version.into());
-    object
 }
 
 #[cfg(test)]

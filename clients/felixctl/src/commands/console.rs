@@ -9,17 +9,19 @@ use felix_client::TokenSource;
 use felix_controlplane_client::{self as controlplane, Api, Trust};
 use felix_gateway::{LocalUser, start_local_console};
 use felix_process::{stop_signal, tls, write_private};
-use serde_json::json;
 
 use super::App;
 use super::connect::{builder, connect};
 use super::credential::Tokens;
 use crate::cli::Console;
 use crate::exit::{Exit, Failure};
+use crate::output::{Report, row};
 use crate::secret::Secret;
 use crate::settings::Settings;
 use crate::sign_in::browser;
 use crate::trust::read_certificates;
+
+row! { struct Row<'a> { link: &'a str } }
 
 pub(super) async fn run(app: &App, args: &Console) -> Result<(), Failure> {
     let mut stop = std::pin::pin!(stop_signal());
@@ -36,11 +38,10 @@ pub(super) async fn run(app: &App, args: &Console) -> Result<(), Failure> {
         console.address(),
         secret.reveal()
     );
-    let line = match app.output.is_json() {
-        true => json!({ "schema": "felixctl.console/1", "link": link }).to_string(),
-        false => link.clone(),
-    };
-    app.output.text(&format!("{line}\n"))?;
+    app.output.text(&match app.output.is_json() {
+        true => Report::of("felixctl.console/1", &Row { link: &link }).ndjson(),
+        false => format!("{link}\n"),
+    })?;
     app.output
         .note("The link works once. Press Ctrl-C to stop the console.");
     let _redirect = (app.output.terminal && !args.no_browser).then(|| RedirectFile::open(&link));
@@ -122,7 +123,7 @@ fn renewing(tokens: Tokens) -> TokenSource {
         let tokens = tokens.clone();
         async move {
             let token = match &tokens {
-                Tokens::Renewed(source) => source.next_token().await,
+                Tokens::Renewed(source) => source.next_token().await.map_err(Failure::from),
                 Tokens::Given(_) | Tokens::File(_) => tokens.token().await,
             };
             token

@@ -1,14 +1,12 @@
 //! `context add | ls | use | rm | show`.
 
-use serde_json::json;
-
 use super::App;
 use crate::cli::{ContextAdd, ContextCommand};
 use crate::confirm;
 use crate::contexts::{Contexts, OnNameClash};
 use crate::credentials::Store;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report};
+use crate::output::{Field, Report, row};
 
 pub(super) fn run(app: &App, command: ContextCommand) -> Result<(), Failure> {
     if let Some(file) = &app.global.config
@@ -53,7 +51,7 @@ fn change(
 }
 
 fn add_context(app: &App, add: &ContextAdd) -> Result<(), Failure> {
-    let connection = app.given.only_flags(&app.global.connection);
+    let connection = app.global.connection.flags_to_save();
     if connection == crate::cli::Connection::default() {
         return Err(
             Failure::usage("a context needs at least one connection flag to save").with_hint(
@@ -82,28 +80,26 @@ fn add_context(app: &App, add: &ContextAdd) -> Result<(), Failure> {
 }
 
 fn list(app: &App) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("name"),
-        Field::plain("selected"),
-        Field::plain("brokers"),
-        Field::plain("tenant"),
-        Field::plain("namespace"),
-        Field::plain("controlplane_url"),
-    ];
+    row! {
+        struct Row<'a> {
+            name: &'a str,
+            selected: bool,
+            brokers: Option<&'a [String]>,
+            tenant: Option<&'a str>,
+            namespace: Option<&'a str>,
+            controlplane_url: Option<&'a str>,
+        }
+    }
     let contexts = Contexts::load(&app.config_file()?)?;
-    let items = contexts.contexts.iter().map(|(name, connection)| {
-        json!({
-            "name": name,
-            "selected": contexts.current.as_ref() == Some(name),
-            "brokers": connection.brokers,
-            "tenant": connection.tenant,
-            "namespace": connection.namespace,
-            "controlplane_url": connection.controlplane_url,
-        })
+    let items = contexts.contexts.iter().map(|(name, connection)| Row {
+        name,
+        selected: contexts.current.as_ref() == Some(name),
+        brokers: connection.brokers.as_deref(),
+        tenant: connection.tenant.as_deref(),
+        namespace: connection.namespace.as_deref(),
+        controlplane_url: connection.controlplane_url.as_deref(),
     });
-    Ok(app
-        .output
-        .report(&Report::list("felixctl.context.ls/1", FIELDS, items))?)
+    Ok(app.output.list("felixctl.context.ls/1", items)?)
 }
 
 fn show(app: &App) -> Result<(), Failure> {

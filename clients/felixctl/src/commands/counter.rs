@@ -1,13 +1,12 @@
 //! `counter add | get | ls | rm`.
 
 use felix_client::{Added, Counter};
-use serde_json::json;
 
 use super::App;
 use super::cache::keys::{list, open, report_removal};
 use crate::cli::{CounterCommand, KeyRange};
 use crate::exit::Failure;
-use crate::output::{Field, Listing, Report};
+use crate::output::{Columns as _, Listing, row};
 
 pub(super) async fn run(app: &App, command: &CounterCommand) -> Result<(), Failure> {
     let (CounterCommand::Add { cache, .. }
@@ -63,14 +62,14 @@ async fn run_on(app: &App, counter: &Counter, command: &CounterCommand) -> Resul
             report_removal(app, "felixctl.counter.rm/1", key, sum.is_some())
         }
         CounterCommand::Ls(range) => {
-            const FIELDS: &[Field] = &[Field::plain("key"), Field::plain("value")];
-            let listing = Listing::new(app.output, "felixctl.counters/1", FIELDS);
+            row! { struct Row { key: String, value: i64 } }
+            let listing = Listing::new(app.output, "felixctl.counters/1", Row::FIELDS);
             list(app, listing, range, |options| async move {
                 let page = counter.list(options).await?;
                 let rows = page
                     .counters
-                    .iter()
-                    .map(|(key, value)| json!({"key": key, "value": value}));
+                    .into_iter()
+                    .map(|(key, value)| Row { key, value });
                 Ok((rows.collect(), page.next))
             })
             .await
@@ -80,12 +79,14 @@ async fn run_on(app: &App, counter: &Counter, command: &CounterCommand) -> Resul
 
 /// Prints the result of an add with a TTL. As JSON, it also has the time that is left.
 fn print_timed(app: &App, key: &str, added: Added) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("key"),
-        Field::plain("value"),
-        Field::plain("repeated"),
-        Field::plain("expires_in_ms"),
-    ];
+    row! {
+        struct Row<'a> {
+            key: &'a str,
+            value: i64,
+            repeated: bool,
+            expires_in_ms: Option<u64>,
+        }
+    }
     let Added {
         value, repeated, ..
     } = added;
@@ -93,22 +94,24 @@ fn print_timed(app: &App, key: &str, added: Added) -> Result<(), Failure> {
         return print_sum(app, key, Some(value), repeated);
     }
     let left = u64::try_from(added.expires_in.unwrap_or_default().as_millis()).ok();
-    let report = json!({"key": key, "value": value, "repeated": repeated, "expires_in_ms": left});
-    Ok(app
-        .output
-        .report(&Report::one("felixctl.counter/1", FIELDS, &report))?)
+    let report = Row {
+        key,
+        value,
+        repeated,
+        expires_in_ms: left,
+    };
+    Ok(app.output.one("felixctl.counter/1", &report)?)
 }
 
 fn print_sum(app: &App, key: &str, value: Option<i64>, repeated: bool) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("key"),
-        Field::plain("value"),
-        Field::plain("repeated"),
-    ];
+    row! { struct Row<'a> { key: &'a str, value: Option<i64>, repeated: bool } }
     if app.output.is_json() {
-        let report = json!({"key": key, "value": value, "repeated": repeated});
-        let report = Report::one("felixctl.counter/1", FIELDS, &report);
-        return Ok(app.output.report(&report)?);
+        let report = Row {
+            key,
+            value,
+            repeated,
+        };
+        return Ok(app.output.one("felixctl.counter/1", &report)?);
     }
     // A counter that does not exist is shown as 0.
     Ok(app

@@ -1,14 +1,14 @@
 //! `credentials renew | kafka`, and the contents of a new credentials file.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use felix_auth::Audience;
-use felix_client::CredentialsFile;
+use felix_connect::CredentialsFile;
 use felix_controlplane_client::{Addresses, routes};
 use felix_meta::installation;
-use serde_json::{Map, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -17,9 +17,9 @@ use super::App;
 use crate::api::{Api, UNREACHABLE_HINT};
 use crate::cli::{CredentialsCommand, KafkaClient};
 use crate::contexts::write_private;
-use crate::credentials::{Exchange, read_credentials};
+use crate::credentials::Exchange;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report};
+use crate::output::row;
 use crate::secret::Secret;
 use crate::settings::Settings;
 use crate::trust::read_certificates;
@@ -42,10 +42,12 @@ pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<Credentia
     // If the context uses TLS, drop `http` addresses. A control plane member reports an `http` address when it is
     // behind a proxy that terminates TLS.
     members.retain(|url| url.starts_with("https://") || !uses_tls);
-    let mut file = CredentialsFile::default();
-    file.tenant = settings.tenant()?.to_owned();
-    file.namespace = settings.namespace().to_owned();
-    file.brokers = merge(settings.brokers().unwrap_or_default(), told.brokers);
+    let mut file = CredentialsFile {
+        tenant: settings.tenant()?.to_owned(),
+        namespace: settings.namespace().to_owned(),
+        brokers: merge(settings.brokers().unwrap_or_default(), told.brokers),
+        ..CredentialsFile::default()
+    };
     if file.brokers.is_empty() {
         settings.brokers()?;
     }
@@ -100,7 +102,7 @@ fn merge(given: &[String], told: Vec<String>) -> Vec<String> {
 }
 
 async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
-    let old = read_credentials(path)?;
+    let old = CredentialsFile::read(path)?;
     let mut settings = app.settings()?;
     // An application's machine often has nothing but this file.
     if settings.context.is_none() && settings.controlplane_urls().is_err() {
@@ -112,7 +114,10 @@ async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
         ..app.exchange(&settings)?
     };
     let key = Secret::from(old.key.as_str());
-    let issued = exchange.exchange(&key, Audience::Broker).await;
+    let issued = exchange
+        .exchange(&key, Audience::Broker)
+        .await
+        .map_err(Failure::from);
     let issued = issued.map_err(|failure| match failure.exit == Exit::Refused {
         true => failure.with_hint(
             "the file is unchanged; select a context of the cluster that issued its key, and check that the key still exists",
@@ -122,26 +127,35 @@ async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
         ),
         false => failure,
     })?;
-    let mut new = describe(&settings, &exchange.api(Some(issued.token))?).await?;
+    let (urls, tls) = (settings.controlplane_urls()?, settings.controlplane_tls()?);
+    let api = Api::new(
+        urls,
+        Some(issued.token),
+        &tls,
+        app.timeout(),
+        "the control plane",
+    )?;
+    let mut new = describe(&settings, &api).await?;
     new.tenant = old.tenant;
     new.namespace = old.namespace;
     new.key = old.key;
     replace(path, &new.to_text())
         .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
-    const FIELDS: &[Field] = &[
-        Field::plain("file"),
-        Field::plain("controlplane"),
-        Field::plain("brokers"),
-        Field::plain("certificates"),
-    ];
-    let document = json!({
-        "file": path,
-        "controlplane": new.controlplane,
-        "brokers": new.brokers,
-        "certificates": new.certificates.matches("END CERTIFICATE").count(),
-    });
-    let report = Report::one("felixctl.credentials.renew/1", FIELDS, &document);
-    Ok(app.output.report(&report)?)
+    row! {
+        struct Row<'a> {
+            file: &'a Path,
+            controlplane: &'a [String],
+            brokers: &'a [String],
+            certificates: usize,
+        }
+    }
+    let document = Row {
+        file: path,
+        controlplane: &new.controlplane,
+        brokers: &new.brokers,
+        certificates: new.certificates.matches("END CERTIFICATE").count(),
+    };
+    Ok(app.output.one("felixctl.credentials.renew/1", &document)?)
 }
 
 /// Replaces a file atomically. The owner and mode are preserved, so that the application can still read the file.
@@ -165,7 +179,7 @@ async fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<
                     .with_hint("give its name, or set FELIX_CREDENTIALS")
             })?,
     };
-    let file = read_credentials(&path)?;
+    let file = CredentialsFile::read(&path)?;
     if file.kafka.is_empty() {
         let message = format!("{} names no Kafka listener", path.display());
         return Err(Failure::new(Exit::NotFound, message).with_hint(
@@ -194,12 +208,10 @@ async fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<
     }
     let properties = kafka_properties(app, &file, &std::path::absolute(&path)?, client).await;
     if app.output.is_json() {
-        const FIELDS: &[Field] = &[Field::plain("properties")];
-        let pairs = properties.into_iter();
-        let properties: Map<_, _> = pairs.map(|(name, it)| (name.into(), it.into())).collect();
-        let document = json!({ "properties": properties });
-        let report = Report::one("felixctl.credentials.kafka/1", FIELDS, &document);
-        return Ok(app.output.report(&report)?);
+        row! { struct Row { properties: BTreeMap<&'static str, String> } }
+        let properties = properties.into_iter().collect();
+        let document = Row { properties };
+        return Ok(app.output.one("felixctl.credentials.kafka/1", &document)?);
     }
     let lines: String = properties
         .iter()

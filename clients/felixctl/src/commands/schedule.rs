@@ -6,7 +6,7 @@ use felix_client::{CallFailed, Record, Recurrence, Schedule, ScheduledRecord, Wa
 use felix_engine::groups::{Cron, limits};
 use felix_model::TimeMs;
 use futures_util::future::try_join_all;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::App;
 use super::connect::connect;
@@ -14,7 +14,7 @@ use super::sub::reading::existing;
 use crate::cli::{Pub, ScheduleCommand};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Listing, Report, counted, json_text};
+use crate::output::{Columns as _, Listing, Report, counted, json_text, row};
 use crate::parse::{show_duration, show_time};
 
 /// How far ahead a broker accepts a scheduled record.
@@ -25,12 +25,16 @@ const RUNS_SHOWN: usize = 3;
 
 const CANCELLED_AT_ONCE: usize = 1000;
 
-const SCHEDULED_FIELDS: &[Field] = &[
-    Field::plain("id"),
-    Field::plain("shard"),
-    Field::plain("due"),
-    Field::plain("due_ms"),
-];
+row! {
+    pub(super) struct ScheduledRow {
+        id: String,
+        shard: u32,
+        due: Option<String>,
+        due_ms: u64,
+        /// Only the JSON of `schedule add` has it.
+        next_runs: Vec<Option<String>>,
+    }
+}
 
 /// When the records of `pub` are due; `None` when they are published now.
 pub(super) fn due(app: &App, args: &Pub) -> Result<Option<SystemTime>, Failure> {
@@ -65,22 +69,27 @@ pub(super) fn due(app: &App, args: &Pub) -> Result<Option<SystemTime>, Failure> 
     Ok(Some(due))
 }
 
-/// Creates the listing in which `pub` prints one [`row`] per scheduled record.
+/// Creates the listing in which `pub` prints one [`scheduled_row`] per scheduled record.
 pub(super) fn listing(app: &App) -> Listing {
-    Listing::new(app.output, "felixctl.pub.scheduled/1", SCHEDULED_FIELDS)
+    Listing::new(
+        app.output,
+        "felixctl.pub.scheduled/1",
+        &ScheduledRow::without(&["next_runs"]),
+    )
 }
 
-pub(super) fn row(scheduled: &ScheduledRecord) -> Value {
-    json!({
-        "id": scheduled.id,
-        "shard": scheduled.shard,
-        "due_ms": scheduled.due_ms,
-        "due": time(scheduled.due_ms),
-    })
+pub(super) fn scheduled_row(scheduled: &ScheduledRecord) -> ScheduledRow {
+    ScheduledRow {
+        id: scheduled.id.clone(),
+        shard: scheduled.shard,
+        due_ms: scheduled.due_ms,
+        due: time(scheduled.due_ms),
+        next_runs: Vec::new(),
+    }
 }
 
-fn time(ms: u64) -> Value {
-    i64::try_from(ms).ok().map(show_time).into()
+fn time(ms: u64) -> Option<String> {
+    i64::try_from(ms).ok().map(show_time)
 }
 
 pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Failure> {
@@ -179,19 +188,22 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
         ScheduleOutcome::Added(added, recurrence) => report_added(app, &added, recurrence),
         ScheduleOutcome::Listed(waiting, next) => list(app, &waiting, next.as_deref()),
         ScheduleOutcome::Started(id) => {
-            const FIELDS: &[Field] = &[Field::plain("id")];
+            row! { struct Row<'a> { id: &'a str } }
             if app.output.is_json() {
-                let report = Report::one("felixctl.schedule.run/1", FIELDS, &json!({"id": id}));
-                return Ok(app.output.report(&report)?);
+                return Ok(app
+                    .output
+                    .one("felixctl.schedule.run/1", &Row { id: &id })?);
             }
             Ok(app.output.say(&format!("{id} is due now"))?)
         }
         ScheduleOutcome::Cancelled(id) => {
-            const FIELDS: &[Field] = &[Field::plain("id"), Field::plain("cancelled")];
+            row! { struct Row<'a> { id: &'a str, cancelled: bool } }
             if app.output.is_json() {
-                let report = json!({"id": id, "cancelled": true});
-                let report = Report::one("felixctl.schedule.cancel/1", FIELDS, &report);
-                return Ok(app.output.report(&report)?);
+                let report = Row {
+                    id: &id,
+                    cancelled: true,
+                };
+                return Ok(app.output.one("felixctl.schedule.cancel/1", &report)?);
             }
             Ok(app.output.say(&format!("cancelled {id}"))?)
         }
@@ -203,11 +215,15 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
                 .with_hint(hint))
         }
         ScheduleOutcome::CancelledAll(owner, count) => {
-            const FIELDS: &[Field] = &[Field::plain("added_by"), Field::plain("count")];
+            row! { struct Row<'a> { added_by: &'a str, count: u64 } }
             if app.output.is_json() {
-                let report = json!({"added_by": owner, "count": count});
-                let report = Report::one("felixctl.schedule.cancel.added_by/1", FIELDS, &report);
-                return Ok(app.output.report(&report)?);
+                let report = Row {
+                    added_by: &owner,
+                    count,
+                };
+                return Ok(app
+                    .output
+                    .one("felixctl.schedule.cancel.added_by/1", &report)?);
             }
             let count = counted(count, "scheduled record");
             Ok(app.output.say(&format!("cancelled {count} of {owner}"))?)
@@ -256,27 +272,20 @@ enum ScheduleOutcome {
 /// Prints a new recurring schedule with its next runs, and warns if another dialect would run it at other times.
 fn report_added(app: &App, added: &ScheduledRecord, recurrence: Recurrence) -> Result<(), Failure> {
     const SCHEMA: &str = "felixctl.schedule.add/1";
-    const JSON_FIELDS: &[Field] = &[
-        Field::plain("id"),
-        Field::plain("shard"),
-        Field::plain("due"),
-        Field::plain("due_ms"),
-        Field::plain("next_runs"),
-    ];
     if added.repeated {
         let id = &added.id;
         app.output
             .warn(&format!("this replaced the schedule or job named {id:?}"));
     }
-    let mut row = row(added);
+    let mut row = scheduled_row(added);
+    let brief = Report::one(SCHEMA, &ScheduledRow::without(&["next_runs"]), &row);
     let cron = match Cron::new(recurrence) {
         Ok(cron) => cron,
         Err(error) => {
             app.output.warn(&format!(
                 "the schedule was added, but this felixctl cannot show its runs: {error}"
             ));
-            let report = Report::one(SCHEMA, SCHEDULED_FIELDS, &row);
-            return Ok(app.output.report(&report)?);
+            return Ok(app.output.report(&brief)?);
         }
     };
     for meaning in cron.other_meanings() {
@@ -285,14 +294,10 @@ fn report_added(app: &App, added: &ScheduledRecord, recurrence: Recurrence) -> R
     let runs = std::iter::successors(Some(TimeMs(added.due_ms)), |run| cron.after(*run));
     let runs = runs.take(RUNS_SHOWN);
     if app.output.is_json() {
-        if let Some(row) = row.as_object_mut() {
-            let times = runs.map(|run| time(run.0)).collect();
-            row.insert("next_runs".to_owned(), times);
-        }
-        return Ok(app.output.report(&Report::one(SCHEMA, JSON_FIELDS, &row))?);
+        row.next_runs = runs.map(|run| time(run.0)).collect();
+        return Ok(app.output.one(SCHEMA, &row)?);
     }
-    app.output
-        .report(&Report::one(SCHEMA, SCHEDULED_FIELDS, &row))?;
+    app.output.report(&brief)?;
     app.output.say("next runs:")?;
     for run in runs.filter_map(|run| cron.show(run)) {
         app.output.say(&format!("  {run}"))?;
@@ -301,43 +306,44 @@ fn report_added(app: &App, added: &ScheduledRecord, recurrence: Recurrence) -> R
 }
 
 fn list(app: &App, waiting: &[Waiting], next: Option<&str>) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("id"),
-        Field::plain("due"),
-        Field::plain("due_ms"),
-        Field::plain("shard"),
-        Field::plain("key"),
-        Field::plain("key_encoding"),
-        Field::plain("value"),
-        Field::plain("value_encoding"),
-        Field::plain("cron"),
-        Field::plain("time_zone"),
-        Field::plain("missed"),
-        Field::plain("added_by"),
-        Field::plain("suspended"),
-    ];
+    row! {
+        struct Row<'a> {
+            id: &'a str,
+            due: Option<String>,
+            due_ms: u64,
+            shard: u32,
+            key: Value,
+            key_encoding: Value,
+            value: Value,
+            value_encoding: Value,
+            cron: Option<&'a str>,
+            time_zone: Option<&'a str>,
+            missed: Option<String>,
+            added_by: Option<&'a str>,
+            suspended: bool,
+        }
+    }
     let rows = waiting.iter().map(|record| {
         let recurrence = record.recurrence.as_ref();
         let (key, key_encoding) = json_text(record.key.as_deref());
         let (value, value_encoding) = json_text(record.value.as_deref());
-        json!({
-            "id": record.id,
-            "due": time(record.due_ms),
-            "due_ms": record.due_ms,
-            "shard": record.shard,
-            "key": key,
-            "key_encoding": key_encoding,
-            "value": value,
-            "value_encoding": value_encoding,
-            "cron": recurrence.map(|it| &it.cron),
-            "time_zone": recurrence.map(|it| &it.time_zone),
-            "missed": recurrence.map(|it| it.missed.to_string()),
-            "added_by": record.added_by,
-            "suspended": record.is_suspended(),
-        })
+        Row {
+            id: &record.id,
+            due: time(record.due_ms),
+            due_ms: record.due_ms,
+            shard: record.shard,
+            key,
+            key_encoding,
+            value,
+            value_encoding,
+            cron: recurrence.map(|it| it.cron.as_str()),
+            time_zone: recurrence.map(|it| it.time_zone.as_str()),
+            missed: recurrence.map(|it| it.missed.to_string()),
+            added_by: record.added_by.as_deref(),
+            suspended: record.is_suspended(),
+        }
     });
-    let report = Report::list("felixctl.schedule.ls/1", FIELDS, rows);
-    app.output.report(&report)?;
+    app.output.list("felixctl.schedule.ls/1", rows)?;
     if let Some(next) = next {
         app.output.warn(&format!(
             "{} shown; use --limit for more, or continue with --after {next}",

@@ -6,7 +6,7 @@ use felix_controlplane_client::{Addresses, routes};
 use felix_meta::ResourceId;
 use felix_meta::health::{CopyState, Reason, ShardState};
 use felix_meta::http::{AssignmentItem, BrokerLogs, CopyItem, LogItem, ProblemItem, Promotion};
-use serde::{Deserialize as _, Serialize};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 pub(super) use self::moves::{Obstacle, wait_until};
@@ -14,7 +14,7 @@ use super::App;
 use crate::api::Api;
 use crate::cli::{ShardCommand, ShardName};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, optional_field};
+use crate::output::{Columns as _, Field, Report, optional_field, row};
 use crate::settings::Settings;
 use crate::trust::Tls;
 
@@ -32,23 +32,28 @@ const LOG_FIELDS: &[Field] = &[
     optional_field!(LogItem.detail),
 ];
 
-const ASSIGNMENT_FIELDS: &[Field] = &[
-    Field::plain("stream"),
-    Field::plain("kind").wide(),
-    Field::plain("shard"),
-    Field::plain("state"),
-    Field::plain("leader"),
-    Field::plain("generation").wide(),
-    Field::plain("replicas"),
-    Field::plain("joining").wide(),
-    Field::plain("down").wide(),
-    Field::plain("wanted").wide(),
-    Field::plain("current").wide(),
-    Field::shown("lagging", show_lagging).wide(),
-    Field::plain("reason"),
-];
-/// The fields that `shard info` and the JSON add to those of the table.
-const ADVICE_FIELDS: &[Field] = &[Field::plain("advice"), Field::plain("code")];
+row! {
+    struct Row<'a> {
+        stream: String,
+        kind: &'a str => wide(),
+        shard: u32,
+        state: ShardState,
+        leader: &'a str,
+        generation: u32 => wide(),
+        replicas: Vec<&'a String>,
+        joining: Vec<&'a String> => wide(),
+        down: &'a [String] => wide(),
+        wanted: Option<u32> => wide(),
+        current: Option<u32> => wide(),
+        lagging: Vec<&'a CopyItem> => format(show_lagging).wide(),
+        reason: Option<String>,
+        advice: Option<String>,
+        code: Option<String>,
+    }
+}
+
+/// The fields that only `shard info` and the JSON have.
+const ADVICE: &[&str] = &["advice", "code"];
 
 pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure> {
     let settings = app.settings()?;
@@ -155,8 +160,8 @@ async fn list(
     rows.retain(|row| is_shown(&row.stream, row.reason.is_some()));
     warn_if(rows.is_empty());
     let fields = match app.output.is_json() {
-        true => [ASSIGNMENT_FIELDS, ADVICE_FIELDS].concat(),
-        false => ASSIGNMENT_FIELDS.to_vec(),
+        true => Row::FIELDS.to_vec(),
+        false => Row::without(ADVICE),
     };
     Ok(Report::list("felixctl.shard.assignments/1", &fields, rows))
 }
@@ -192,11 +197,7 @@ pub(super) fn settled<T>(assignments: routes::Route<T>) -> routes::Route<T> {
 
 async fn info(app: &App, settings: &Settings, shard: &ShardName) -> Result<Report, Failure> {
     let found = assignment(app, settings, shard).await?;
-    Ok(Report::one(
-        "felixctl.shard.info/1",
-        &[ASSIGNMENT_FIELDS, ADVICE_FIELDS].concat(),
-        &Row::of(&found),
-    ))
+    Ok(Report::of("felixctl.shard.info/1", &Row::of(&found)))
 }
 
 async fn assignment(
@@ -214,7 +215,7 @@ async fn assignment(
                 shard.shard
             ),
         )
-        .with_hint("`felixctl shard ls` lists the shards, including those of a standalone broker")
+        .with_hint("`felixctl shard ls` lists the shards")
     })
 }
 
@@ -253,25 +254,6 @@ pub(super) fn state_of(shard: &AssignmentItem) -> (ShardState, Option<ProblemIte
         cause: None,
     };
     (ShardState::Unknown, Some(problem))
-}
-
-#[derive(Serialize)]
-struct Row<'a> {
-    stream: String,
-    kind: &'a str,
-    shard: u32,
-    state: ShardState,
-    leader: &'a str,
-    generation: u32,
-    replicas: Vec<&'a String>,
-    joining: Vec<&'a String>,
-    down: &'a [String],
-    wanted: Option<u32>,
-    current: Option<u32>,
-    lagging: Vec<&'a CopyItem>,
-    reason: Option<String>,
-    advice: Option<String>,
-    code: Option<String>,
 }
 
 impl<'a> Row<'a> {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use felix_auth::Audience;
 use felix_controlplane_client::routes;
 use felix_meta::http::DevTokenSpec;
-use serde_json::json;
+use serde_json::Value;
 
 pub(super) use self::claims::Claims;
 use super::App;
@@ -15,7 +15,7 @@ use crate::api::Api;
 use crate::cli::{TokenCommand, TokenMint};
 use crate::credentials::now_seconds;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::row;
 use crate::parse::show_time;
 use crate::settings::TOKEN_BYTES_MAX;
 use crate::text;
@@ -33,13 +33,12 @@ pub(super) async fn run(app: &App, command: TokenCommand) -> Result<(), Failure>
             };
             let token = app.tokens(&app.settings()?, audience)?.token().await?;
             if app.output.is_json() {
-                const FIELDS: &[Field] = &[Field::plain("token"), Field::plain("audience")];
-                let shown = json!({"token": token.reveal(), "audience": audience.name()});
-                return Ok(app.output.report(&Report::one(
-                    "felixctl.token.show/1",
-                    FIELDS,
-                    &shown,
-                ))?);
+                row! { struct Row<'a> { token: &'a str, audience: &'a str } }
+                let shown = Row {
+                    token: token.reveal(),
+                    audience: audience.name(),
+                };
+                return Ok(app.output.one("felixctl.token.show/1", &shown)?);
             }
             Ok(app.output.text(&format!("{}\n", token.reveal()))?)
         }
@@ -59,37 +58,38 @@ pub(super) async fn run(app: &App, command: TokenCommand) -> Result<(), Failure>
 }
 
 fn show(app: &App, claims: &Claims) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("subject"),
-        Field::plain("tenant"),
-        Field::plain("audience"),
-        Field::plain("issued_at"),
-        Field::plain("expires_at"),
-        Field::plain("expired"),
-        Field::plain("loopback_only"),
-        Field::plain("actor"),
-        Field::plain("key_id"),
-        Field::plain("algorithm"),
-        Field::plain("issuer"),
-        Field::plain("permissions"),
-    ];
+    row! {
+        struct Row<'a> {
+            subject: &'a Value,
+            tenant: &'a Value,
+            audience: &'a Value,
+            issued_at: Option<String>,
+            expires_at: Option<String>,
+            expired: bool,
+            loopback_only: &'a Value,
+            actor: Option<&'a str>,
+            key_id: &'a Value,
+            algorithm: &'a Value,
+            issuer: &'a Value,
+            permissions: Vec<&'a str>,
+        }
+    }
     let time = |seconds: i64| show_time(seconds.saturating_mul(1_000));
-    let decoded = json!({
-        "subject": claims.body.subject,
-        "tenant": claims.body.tenant,
-        "audience": claims.body.audience,
-        "issued_at": claims.body.issued_at.map(time),
-        "expires_at": claims.expires_at().map(time),
-        "expired": claims.expired(now_seconds()),
-        "loopback_only": claims.body.loopback_only,
-        "actor": claims.actor(),
-        "key_id": claims.header.key_id,
-        "algorithm": claims.header.algorithm,
-        "issuer": claims.body.issuer,
-        "permissions": claims.permissions().collect::<Vec<_>>(),
-    });
-    app.output
-        .report(&Report::one("felixctl.token.decode/1", FIELDS, &decoded))?;
+    let decoded = Row {
+        subject: &claims.body.subject,
+        tenant: &claims.body.tenant,
+        audience: &claims.body.audience,
+        issued_at: claims.body.issued_at.map(time),
+        expires_at: claims.expires_at().map(time),
+        expired: claims.expired(now_seconds()),
+        loopback_only: &claims.body.loopback_only,
+        actor: claims.actor(),
+        key_id: &claims.header.key_id,
+        algorithm: &claims.header.algorithm,
+        issuer: &claims.body.issuer,
+        permissions: claims.permissions().collect(),
+    };
+    app.output.one("felixctl.token.decode/1", &decoded)?;
     Ok(app.output.say("the signature was not checked")?)
 }
 
@@ -121,12 +121,13 @@ async fn mint_token(app: &App, mint: &TokenMint) -> Result<(), Failure> {
     let route = routes::dev_token(settings.tenant()?, &spec);
     let answer = api.fetch_secret(route, "token").await?;
     let token = answer.felix_token;
-    const FIELDS: &[Field] = &[Field::plain("token"), Field::plain("expires_in_seconds")];
+    row! { struct Row { token: String, expires_in_seconds: u64 } }
     if app.output.is_json() {
-        let minted = json!({ "token": token, "expires_in_seconds": answer.expires_in });
-        return Ok(app
-            .output
-            .report(&Report::one("felixctl.token.mint/1", FIELDS, &minted))?);
+        let minted = Row {
+            token,
+            expires_in_seconds: answer.expires_in,
+        };
+        return Ok(app.output.one("felixctl.token.mint/1", &minted)?);
     }
     Ok(app.output.text(&format!("{token}\n"))?)
 }

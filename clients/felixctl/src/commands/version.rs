@@ -1,21 +1,16 @@
 //! `version`.
 
-use serde_json::json;
-
 use super::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{RECORD_SCHEMA, row};
 
-/// Prints the version.
 pub(super) fn version(app: &App) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[Field::plain("version"), Field::plain("record_schema")];
-    let report = Report::one(
+    row! { struct Row<'a> { version: &'a str, record_schema: &'a str } }
+    Ok(app.output.one(
         "felixctl.version/1",
-        FIELDS,
-        &json!({
-            "version": env!("CARGO_PKG_VERSION"),
-            "record_schema": crate::output::RECORD_SCHEMA,
-        }),
-    );
-    Ok(app.output.report(&report)?)
+        &Row {
+            version: env!("CARGO_PKG_VERSION"),
+            record_schema: RECORD_SCHEMA,
+        },
+    )?)
 }

@@ -1,14 +1,15 @@
 //! `whoami`: shows the current identity, its rights and its expiry.
 
 use felix_auth::Audience;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::App;
 use super::token::Claims;
 use crate::credentials::Credentials;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::row;
 use crate::parse::show_time;
 use crate::settings::{Credential, Settings};
 
@@ -18,32 +19,29 @@ pub(super) async fn run(app: &App) -> Result<(), Failure> {
 
 /// Shows the claims without verifying them, because the tokens are the user's own.
 pub(super) async fn show(app: &App, settings: &Settings) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("principal"),
-        Field::plain("name"),
-        Field::plain("issuer"),
-        Field::plain("subject"),
-        Field::plain("tenant"),
-        Field::plain("context"),
-        Field::plain("credential"),
-        Field::plain("session"),
-        Field::plain("expires_at"),
-        Field::plain("renewable_until"),
-        Field::plain("actor"),
-        Field::plain("roles"),
-        Field::shown("rights", lines),
-    ];
+    row! {
+        struct Row<'a> {
+            principal: Option<&'a str>,
+            name: Option<String>,
+            issuer: Option<String>,
+            subject: Option<String>,
+            tenant: &'a str,
+            context: Option<&'a str>,
+            credential: Option<CredentialKind>,
+            session: Vec<&'a str>,
+            expires_at: Option<String>,
+            renewable_until: Option<String>,
+            actor: Option<&'a str>,
+            roles: Vec<&'a str>,
+            rights: Vec<&'a str> => format(lines),
+        }
+    }
     let mut claims = Vec::new();
     let mut refused = None;
     // Show only the credentials with the highest precedence. For example, if a broker token was given on the command
     // line, do not also show the rights of the context's control plane token.
     let audiences = [Audience::Broker, Audience::ControlPlane];
-    let origin = |audience| {
-        settings
-            .credential_with_origin(audience)
-            .ok()
-            .map(|it| it.0)
-    };
+    let origin = |audience| settings.best_credential(audience).map(|it| it.0);
     let nearest = audiences.into_iter().filter_map(origin).max();
     for audience in audiences.into_iter().filter(|it| origin(*it) == nearest) {
         let token = match app.tokens(settings, audience) {
@@ -60,24 +58,22 @@ pub(super) async fn show(app: &App, settings: &Settings) -> Result<(), Failure> 
     };
     let kept = kept(app, settings);
     let person = kept.as_ref().map(|kept| &kept.person);
-    let shown = json!({
-        "principal": first.principal(),
-        "name": person.and_then(|person| person.name.clone()),
-        "issuer": person.and_then(|person| person.issuer.clone()),
-        "subject": person.and_then(|person| person.subject.clone()),
-        "tenant": first.tenant(),
-        "context": settings.context,
-        "credential": credential(settings),
-        "session": claims.iter().filter_map(Claims::session).collect::<Vec<_>>(),
-        "expires_at": claims.iter().filter_map(Claims::expires_at).min().map(time),
-        "renewable_until": kept.as_ref().and_then(renewable_until).map(time),
-        "actor": first.actor(),
-        "roles": unique(claims.iter().flat_map(Claims::roles)),
-        "rights": unique(claims.iter().flat_map(Claims::permissions)),
-    });
-    Ok(app
-        .output
-        .report(&Report::one("felixctl.whoami/1", FIELDS, &shown))?)
+    let shown = Row {
+        principal: first.principal(),
+        name: person.and_then(|person| person.name.clone()),
+        issuer: person.and_then(|person| person.issuer.clone()),
+        subject: person.and_then(|person| person.subject.clone()),
+        tenant: first.tenant(),
+        context: settings.context.as_deref(),
+        credential: credential(settings),
+        session: claims.iter().filter_map(Claims::session).collect(),
+        expires_at: claims.iter().filter_map(Claims::expires_at).min().map(time),
+        renewable_until: kept.as_ref().and_then(renewable_until).map(time),
+        actor: first.actor(),
+        roles: unique(claims.iter().flat_map(Claims::roles)),
+        rights: unique(claims.iter().flat_map(Claims::permissions)),
+    };
+    Ok(app.output.one("felixctl.whoami/1", &shown)?)
 }
 
 /// The principal id of a user: the SHA-256 of the issuer and the subject.
@@ -97,14 +93,23 @@ fn kept(app: &App, settings: &Settings) -> Option<Credentials> {
     }
 }
 
-fn credential(settings: &Settings) -> Option<&'static str> {
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum CredentialKind {
+    Token,
+    Login,
+    #[serde(rename = "service account")]
+    ServiceAccount,
+}
+
+fn credential(settings: &Settings) -> Option<CredentialKind> {
     let either = settings
         .credential(Audience::Broker)
         .or_else(|_| settings.credential(Audience::ControlPlane));
     Some(match either.ok()? {
-        Credential::Token(_) | Credential::TokenFile(_) => "token",
-        Credential::SignIn(_) => "login",
-        Credential::ServiceAccount(_) | Credential::File(_) => "service account",
+        Credential::Token(_) | Credential::TokenFile(_) => CredentialKind::Token,
+        Credential::SignIn(_) => CredentialKind::Login,
+        Credential::ServiceAccount(_) | Credential::File(_) => CredentialKind::ServiceAccount,
     })
 }
 
@@ -162,6 +167,8 @@ fn lines(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -18,7 +18,7 @@ pub struct Listing {
 impl Listing {
     /// Starts a list; nothing is printed yet.
     #[must_use]
-    pub fn new(output: Output, schema: &'static str, fields: &'static [Field]) -> Self {
+    pub fn new(output: Output, schema: &'static str, fields: &[Field]) -> Self {
         Self::of(output, Report::list::<()>(schema, fields, []))
     }
 

@@ -1,5 +1,6 @@
 //! Prints results and records, as tables for people or as versioned JSON for programs.
 
+mod columns;
 mod escape;
 mod format;
 mod listing;
@@ -9,9 +10,12 @@ mod report;
 mod style;
 mod table;
 
+pub use columns::Columns;
+pub(crate) use columns::row;
 pub use escape::{escape, escape_json, escape_line};
 pub use format::{BadFormat, Format, write_for_people};
 pub use listing::Listing;
+pub(crate) use readable::{show_bytes, show_ms};
 pub use record::{RECORD_SCHEMA, ReadRecord, json_text};
 pub(crate) use report::optional_field;
 pub use report::{Field, Report};
@@ -84,6 +88,26 @@ impl Output {
         Listing::of(*self, report.clone()).finish()
     }
 
+    /// Prints one row.
+    ///
+    /// # Errors
+    /// When standard output cannot be written.
+    pub fn one(&self, schema: &'static str, row: &impl Columns) -> io::Result<()> {
+        self.report(&Report::of(schema, row))
+    }
+
+    /// Prints a list of rows.
+    ///
+    /// # Errors
+    /// When standard output cannot be written.
+    pub fn list<T: Columns>(
+        &self,
+        schema: &'static str,
+        rows: impl IntoIterator<Item = T>,
+    ) -> io::Result<()> {
+        self.report(&Report::list(schema, T::FIELDS, rows))
+    }
+
     /// Prints a sentence for people. Prints nothing for JSON or `-o name`.
     ///
     /// # Errors
@@ -98,9 +122,8 @@ impl Output {
     /// Warns on standard error; with JSON output, as an object with the field `warning`.
     pub fn warn(&self, text: &str) {
         if self.is_json() {
-            to_stderr(&escape_json(
-                &serde_json::json!({ "warning": text }).to_string(),
-            ));
+            let warning = serde_json::Value::from_iter([("warning", text)]);
+            to_stderr(&escape_json(&warning.to_string()));
         } else {
             self.note(&format!("warning: {text}"));
         }

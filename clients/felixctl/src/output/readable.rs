@@ -11,19 +11,19 @@ type Show = fn(&Value) -> String;
 /// Returns a field's heading. If the field's name ends with a unit, also returns a formatter for its values.
 pub(super) fn column(name: &'static str) -> (&'static str, Option<Show>) {
     let units: [(&str, Show); 4] = [
-        ("_bytes", bytes),
+        ("_bytes", show_bytes),
         ("_seconds", seconds),
-        ("_at_ms", time),
+        ("_at_ms", show_ms),
         ("_ms", millis),
     ];
     match name {
         "tenant_id" => ("tenant", None),
         "replication_factor" => ("copies", None),
-        "retention_bytes" => ("retention_size", Some(bytes)),
-        "max_record_bytes" => ("max_record_size", Some(bytes)),
+        "retention_bytes" => ("retention_size", Some(show_bytes)),
+        "max_record_bytes" => ("max_record_size", Some(show_bytes)),
         "mib" => ("size", Some(mebibytes)),
-        "at_ms" => ("time", Some(time)),
-        "due_ms" => ("due", Some(time)),
+        "at_ms" => ("time", Some(show_ms)),
+        "due_ms" => ("due", Some(show_ms)),
         _ => units
             .into_iter()
             .find_map(|(unit, show)| Some((name.strip_suffix(unit)?, Some(show))))
@@ -31,7 +31,7 @@ pub(super) fn column(name: &'static str) -> (&'static str, Option<Show>) {
     }
 }
 
-fn bytes(value: &Value) -> String {
+pub(crate) fn show_bytes(value: &Value) -> String {
     or_dash(value.as_u64().map(show_size))
 }
 
@@ -51,7 +51,8 @@ fn millis(value: &Value) -> String {
     or_dash(value.as_u64().map(Duration::from_millis).map(show_duration))
 }
 
-fn time(value: &Value) -> String {
+/// Formats Unix milliseconds.
+pub(crate) fn show_ms(value: &Value) -> String {
     or_dash(value.as_i64().map(show_time))
 }
 

@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::table::Table;
-use super::{Shape, Style, readable};
+use super::{Columns, Shape, Style, readable};
 
 /// A column: its JSON field, and how to format it for a table.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +51,16 @@ impl Field {
             is_plain: false,
             is_wide: false,
             is_optional: false,
+        }
+    }
+
+    /// Gives the field a custom formatter.
+    #[must_use]
+    pub const fn format(self, show: fn(&Value) -> String) -> Self {
+        Self {
+            show,
+            is_plain: false,
+            ..self
         }
     }
 
@@ -112,6 +122,12 @@ impl Report {
             rows: vec![row(fields, item)],
             one: true,
         }
+    }
+
+    /// A report of one row, with all its columns.
+    #[must_use]
+    pub fn of<T: Columns>(schema: &'static str, row: &T) -> Self {
+        Self::one(schema, T::FIELDS, row)
     }
 
     /// Renders a list as aligned columns with headings, and a single item as one field per line.
@@ -276,12 +292,7 @@ mod tests {
             Field::plain("stream"),
             Field::plain("shards"),
             Field::plain("durable").optional(),
-            Field::shown("retention_bytes", |value| {
-                value
-                    .as_u64()
-                    .map_or_else(|| "-".into(), crate::parse::show_size)
-            })
-            .optional(),
+            Field::shown("retention_bytes", readable::show_bytes).optional(),
         ];
         Report::list(
             "felixctl.test/1",

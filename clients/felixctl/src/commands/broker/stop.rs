@@ -9,9 +9,9 @@ use crate::cli::CanStop;
 use crate::commands::App;
 use crate::commands::shard::{Obstacle, wait_until};
 use crate::exit::Failure;
-use crate::output::{Field, Report, counted};
+use crate::output::{counted, row};
 
-const FIELDS: &[Field] = &[Field::plain("name"), Field::plain("can_stop")];
+row! { struct Row<'a> { name: &'a str, can_stop: bool } }
 
 const TOO_FEW_COPIES: &str = "too_few_copies";
 
@@ -32,9 +32,11 @@ pub(super) async fn can_stop(app: &App, api: &Api, args: &CanStop) -> Result<(),
         look().await?;
     }
     if app.output.is_json() {
-        let answer = json!({ "name": name, "can_stop": true });
-        let report = Report::one("felixctl.broker.can-stop/1", FIELDS, &answer);
-        return Ok(app.output.report(&report)?);
+        let answer = Row {
+            name,
+            can_stop: true,
+        };
+        return Ok(app.output.one("felixctl.broker.can-stop/1", &answer)?);
     }
     Ok(app.output.say(&format!("Broker {name} can be stopped."))?)
 }

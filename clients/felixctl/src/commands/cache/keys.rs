@@ -6,13 +6,14 @@ use bytes::Bytes;
 use felix_client::{
     Cache, Change, Client, Condition, Entry, Error, ListOptions, WatchFrom, WatchSignal,
 };
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::cli::{CacheKeys, CachePut, CacheWatch, KeyRange, ValueSource};
 use crate::commands::App;
 use crate::commands::connect::{connect, failure, is_unknown_name};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Listing, Report, Shape, escape, escape_line, json_text};
+use crate::output::{Columns as _, Listing, Report, Shape, escape, escape_line, json_text, row};
 use crate::parse::show_time;
 use crate::settings::Settings;
 use crate::text::read_bytes;
@@ -20,20 +21,30 @@ use crate::text::read_bytes;
 /// The largest value that is read from a file or standard input. A larger value would not fit in any record.
 const VALUE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-const ENTRY_FIELDS: &[Field] = &[
-    Field::plain("key"),
-    Field::plain("value"),
-    Field::plain("value_encoding"),
-    Field::plain("version"),
-    Field::plain("expires_at"),
-    Field::plain("expires_at_ms"),
-];
+row! {
+    struct EntryRow {
+        key: String,
+        value: Value,
+        value_encoding: Value,
+        version: Option<u64>,
+        expires_at: Option<String>,
+        expires_at_ms: Option<u64>,
+    }
+}
 
-const KEY_FIELDS: &[Field] = &[
-    Field::plain("key"),
-    Field::plain("version"),
-    Field::plain("expires_at"),
-];
+row! {
+    struct ChangeRow<'a> {
+        cache: &'a str,
+        shard: u32,
+        offset: u64,
+        key: &'a str,
+        value: Value,
+        value_encoding: Value,
+        expires_at_ms: Option<u64>,
+        expires_at: Option<String>,
+        retained: bool,
+    }
+}
 
 /// The connection and the cache that a command uses.
 pub(in crate::commands) struct Open {
@@ -80,9 +91,9 @@ pub(in crate::commands) async fn get(app: &App, cache: &str, key: &str) -> Resul
     let got = open.cache.get(key).await;
     let entry = open.done(app, got).await?.ok_or_else(|| absent(key))?;
     if app.output.is_json() {
-        let entry = object(key, &entry);
-        let report = Report::one("felixctl.cache.entry/1", ENTRY_FIELDS, &entry);
-        return Ok(app.output.report(&report)?);
+        return Ok(app
+            .output
+            .one("felixctl.cache.entry/1", &entry_row(key, &entry))?);
     }
     print_value(app, &entry.value)
 }
@@ -103,27 +114,25 @@ pub(in crate::commands) fn print_value(app: &App, value: &[u8]) -> Result<(), Fa
     }
 }
 
-fn object(key: &str, entry: &Entry) -> Map<String, Value> {
-    let (value, encoding) = json_text(Some(&entry.value));
-    let mut object = Map::new();
-    object.insert("key".into(), key.into());
-    object.insert("value".into(), value);
-    object.insert("value_encoding".into(), encoding);
-    object.insert("version".into(), entry.version.into());
-    object.insert("expires_at_ms".into(), entry.expires_at_ms.into());
-    object.insert("expires_at".into(), time(entry.expires_at_ms));
-    object
+fn entry_row(key: &str, entry: &Entry) -> EntryRow {
+    let (value, value_encoding) = json_text(Some(&entry.value));
+    EntryRow {
+        key: key.to_owned(),
+        value,
+        value_encoding,
+        version: entry.version,
+        expires_at: time(entry.expires_at_ms),
+        expires_at_ms: entry.expires_at_ms,
+    }
 }
 
 /// Formats Unix milliseconds for display.
-fn time(ms: Option<u64>) -> Value {
-    ms.and_then(|ms| i64::try_from(ms).ok())
-        .map(show_time)
-        .into()
+fn time(ms: Option<u64>) -> Option<String> {
+    i64::try_from(ms?).ok().map(show_time)
 }
 
 pub(in crate::commands) async fn put(app: &App, args: &CachePut) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[Field::plain("key"), Field::plain("version")];
+    row! { struct Row<'a> { key: &'a str, version: Option<u64> } }
     let value = value_of(&args.source)?;
     let condition = match (args.if_absent, args.if_version) {
         (true, _) => Some(Condition::Absent),
@@ -137,29 +146,18 @@ pub(in crate::commands) async fn put(app: &App, args: &CachePut) -> Result<(), F
         (None, None) => open.cache.put(key, value).await,
     };
     let version = open.done(app, stored).await?;
-    let report = json!({"key": key, "version": version});
     if args.ttl.is_some_and(|ttl| ttl.is_zero()) {
         app.output
             .warn("--ttl 0 expires the key at once; leave out --ttl to keep it");
     }
-    let key = escape_line(key.as_bytes());
-    written(app, &format!("{key} is set"), version, |app| {
-        app.output
-            .report(&Report::one("felixctl.cache.put/1", FIELDS, &report))
-    })
-}
-
-fn written(
-    app: &App,
-    what: &str,
-    version: Option<u64>,
-    report: impl FnOnce(&App) -> io::Result<()>,
-) -> Result<(), Failure> {
     if app.output.is_json() {
-        return Ok(report(app)?);
+        return Ok(app
+            .output
+            .one("felixctl.cache.put/1", &Row { key, version })?);
     }
+    let key = escape_line(key.as_bytes());
     let version = version.map_or_else(String::new, |version| format!(" at version {version}"));
-    Ok(app.output.say(&format!("{what}{version}"))?)
+    Ok(app.output.say(&format!("{key} is set{version}"))?)
 }
 
 /// The value of an argument, a file, or all of standard input.
@@ -204,11 +202,9 @@ pub(in crate::commands) fn report_removal(
     key: &str,
     removed: bool,
 ) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[Field::plain("key"), Field::plain("removed")];
+    row! { struct Row<'a> { key: &'a str, removed: bool } }
     if app.output.is_json() {
-        let report = json!({"key": key, "removed": removed});
-        let report = Report::one(schema, FIELDS, &report);
-        return Ok(app.output.report(&report)?);
+        return Ok(app.output.one(schema, &Row { key, removed })?);
     }
     let key = escape_line(key.as_bytes());
     let said = if removed {
@@ -220,21 +216,20 @@ pub(in crate::commands) fn report_removal(
 }
 
 pub(in crate::commands) async fn keys(app: &App, args: &CacheKeys) -> Result<(), Failure> {
-    let fields = if args.values {
-        ENTRY_FIELDS
-    } else {
-        KEY_FIELDS
+    let fields = match args.values {
+        true => EntryRow::FIELDS.to_vec(),
+        false => EntryRow::without(&["value", "value_encoding", "expires_at_ms"]),
     };
     let open = open(app, &args.range.cache).await?;
     let cache = &open.cache;
     let values = args.values;
-    let listing = Listing::new(app.output, "felixctl.cache.keys/1", fields);
+    let listing = Listing::new(app.output, "felixctl.cache.keys/1", &fields);
     let listed = list(app, listing, &args.range, |options| async move {
         let page = cache.list(ListOptions { values, ..options }).await?;
         let rows = page
             .entries
             .iter()
-            .map(|listed| object(&listed.key, &listed.entry).into());
+            .map(|listed| entry_row(&listed.key, &listed.entry));
         Ok((rows.collect(), page.next))
     })
     .await;
@@ -242,14 +237,14 @@ pub(in crate::commands) async fn keys(app: &App, args: &CacheKeys) -> Result<(),
 }
 
 /// Prints a range of keys. `page` fetches one page, and returns its rows and the key after which the next page starts.
-pub(in crate::commands) async fn list<F>(
+pub(in crate::commands) async fn list<T: Serialize, F>(
     app: &App,
     mut listing: Listing,
     range: &KeyRange,
     page: impl Fn(ListOptions) -> F,
 ) -> Result<(), Failure>
 where
-    F: Future<Output = Result<(Vec<Value>, Option<String>), Error>>,
+    F: Future<Output = Result<(Vec<T>, Option<String>), Error>>,
 {
     let mut left = usize::try_from(range.limit).unwrap_or(usize::MAX);
     let mut after = range.after.clone();
@@ -333,18 +328,17 @@ fn change_line(app: &App, cache: &str, change: &Change) -> String {
             (None, _) => format!("{key}  (gone)\n"),
         };
     }
-    let (value, encoding) = json_text(change.value.as_deref());
-    let object = json!({
-        "schema": "felixctl.cache.change/1",
-        "cache": cache,
-        "shard": change.shard,
-        "offset": change.offset,
-        "key": change.key,
-        "value": value,
-        "value_encoding": encoding,
-        "expires_at_ms": change.expires_at_ms,
-        "expires_at": time(change.expires_at_ms),
-        "retained": change.retained,
-    });
-    format!("{object}\n")
+    let (value, value_encoding) = json_text(change.value.as_deref());
+    let row = ChangeRow {
+        cache,
+        shard: change.shard,
+        offset: change.offset,
+        key: &change.key,
+        value,
+        value_encoding,
+        expires_at_ms: change.expires_at_ms,
+        expires_at: time(change.expires_at_ms),
+        retained: change.retained,
+    };
+    Report::of("felixctl.cache.change/1", &row).ndjson()
 }

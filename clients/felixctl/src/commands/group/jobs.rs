@@ -1,13 +1,13 @@
 //! `group pause`, `group resume` and `group jobs`: operates on a group's jobs.
 
 use felix_client::{Group, JobAddress, JobCounts, JobState, JobStatus};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::Open;
 use crate::cli::{JobListing, JobsCommand, WholeGroup};
 use crate::commands::App;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, escape_line};
+use crate::output::{Field, Report, escape_line, row};
 
 /// How many jobs `retry --all` lists at a time.
 const PAGE_JOBS: usize = 1_000;
@@ -31,18 +31,20 @@ const RETRYING_FIELDS: &[Field] = &[
     Field::shown("error", first_line),
 ];
 
-const STATUS_FIELDS: &[Field] = &[
-    Field::plain("job"),
-    Field::plain("shard"),
-    Field::plain("offset"),
-    Field::plain("state"),
-    Field::plain("attempts"),
-    Field::plain("worker"),
-    Field::plain("started_at_ms"),
-    Field::plain("next_try_at_ms"),
-    Field::plain("set_aside_at_ms"),
-    Field::shown("error", first_line),
-];
+row! {
+    struct JobRow<'a> {
+        job: String,
+        shard: u32,
+        offset: u64,
+        state: &'static str,
+        attempts: Option<u32>,
+        worker: Option<&'a str>,
+        started_at_ms: Option<u64>,
+        next_try_at_ms: Option<u64>,
+        set_aside_at_ms: Option<u64>,
+        error: Option<&'a str> => format(first_line),
+    }
+}
 
 const CHANGED_FIELDS: &[Field] = &[Field::plain("job"), Field::plain("state")];
 
@@ -54,7 +56,7 @@ pub(super) enum Switch {
 }
 
 pub(super) async fn switch(app: &App, of: &WholeGroup, to: Switch) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[Field::plain("group"), Field::plain("paused")];
+    row! { struct Row<'a> { group: &'a str, paused: bool } }
     let open = Open::new(app).await?;
     let group = known_group(app, &open, of).await?;
     let (word, switched) = match to {
@@ -72,9 +74,11 @@ pub(super) async fn switch(app: &App, of: &WholeGroup, to: Switch) -> Result<(),
         failure
     })?;
     if app.output.is_json() {
-        let row = json!({"group": of.group, "paused": to == Switch::Pause});
-        let report = Report::one("felixctl.group.paused/1", FIELDS, &row);
-        return Ok(app.output.report(&report)?);
+        let row = Row {
+            group: &of.group,
+            paused: to == Switch::Pause,
+        };
+        return Ok(app.output.one("felixctl.group.paused/1", &row)?);
     }
     Ok(app.output.say(&format!("{word} {}", of.group))?)
 }
@@ -105,7 +109,7 @@ async fn known_group(app: &App, open: &Open, of: &WholeGroup) -> Result<Group, F
 async fn list(app: &App, open: &Open, args: &JobListing, state: JobState) -> Result<(), Failure> {
     let group = known_group(app, open, &args.of).await?;
     let page = group.jobs(state, args.after, args.limit as usize).await?;
-    let rows = page.jobs.iter().map(row);
+    let rows = page.jobs.iter().map(job_row);
     app.output.report(&if state == JobState::Running {
         Report::list("felixctl.group.jobs.running/1", RUNNING_FIELDS, rows)
     } else {
@@ -123,12 +127,14 @@ async fn list(app: &App, open: &Open, args: &JobListing, state: JobState) -> Res
 /// Lists the hours in which an attempt ended.
 async fn counts(app: &App, open: &Open, of: &WholeGroup) -> Result<(), Failure> {
     const HOUR_MS: u64 = 60 * 60 * 1000;
-    const FIELDS: &[Field] = &[
-        Field::plain("hour_at_ms"),
-        Field::plain("done"),
-        Field::plain("retried"),
-        Field::plain("dead"),
-    ];
+    row! {
+        struct Row {
+            hour_at_ms: Option<u64>,
+            done: u64,
+            retried: u64,
+            dead: u64,
+        }
+    }
     let mut periods = known_group(app, open, of)
         .await?
         .job_counts()
@@ -139,16 +145,14 @@ async fn counts(app: &App, open: &Open, of: &WholeGroup) -> Result<(), Failure> 
     let hours = periods.chunk_by(|one, next| hour_of(one) == hour_of(next));
     let rows = hours.map(|hour| {
         let sum = |count: fn(&JobCounts) -> u64| hour.iter().map(count).sum::<u64>();
-        json!({
-            "hour_at_ms": hour.first().map(hour_of),
-            "done": sum(|it| it.done),
-            "retried": sum(|it| it.retried),
-            "dead": sum(|it| it.dead),
-        })
+        Row {
+            hour_at_ms: hour.first().map(hour_of),
+            done: sum(|it| it.done),
+            retried: sum(|it| it.retried),
+            dead: sum(|it| it.dead),
+        }
     });
-    Ok(app
-        .output
-        .report(&Report::list("felixctl.group.jobs.counts/1", FIELDS, rows))?)
+    Ok(app.output.list("felixctl.group.jobs.counts/1", rows)?)
 }
 
 async fn status(app: &App, open: &Open, of: &WholeGroup, job: JobAddress) -> Result<(), Failure> {
@@ -156,8 +160,8 @@ async fn status(app: &App, open: &Open, of: &WholeGroup, job: JobAddress) -> Res
     if job.state == JobState::Absent {
         return Err(no_such_job(job.address));
     }
-    let report = Report::one("felixctl.group.jobs.status/1", STATUS_FIELDS, &row(&job));
-    app.output.report(&report)?;
+    app.output
+        .one("felixctl.group.jobs.status/1", &job_row(&job))?;
     if app.output.is_json() {
         return Ok(());
     }
@@ -235,7 +239,7 @@ async fn retry_all(app: &App, open: &Open, of: &WholeGroup) -> Result<(), Failur
 }
 
 fn report_changed(app: &App, jobs: &[JobStatus]) -> Result<(), Failure> {
-    let rows = jobs.iter().map(row);
+    let rows = jobs.iter().map(job_row);
     let report = Report::list("felixctl.group.jobs.changed/1", CHANGED_FIELDS, rows);
     Ok(app.output.report(&report)?)
 }
@@ -245,19 +249,19 @@ fn no_such_job(job: JobAddress) -> Failure {
     Failure::new(Exit::NotFound, message).with_code("no_such_job")
 }
 
-fn row(job: &JobStatus) -> Value {
-    json!({
-        "job": job.address.to_string(),
-        "shard": job.address.shard,
-        "offset": job.address.offset,
-        "state": job.state.name(),
-        "attempts": job.attempts,
-        "worker": job.worker,
-        "started_at_ms": job.running_since_ms,
-        "next_try_at_ms": job.retry_at_ms,
-        "set_aside_at_ms": job.set_aside_at_ms,
-        "error": job.error,
-    })
+fn job_row(job: &JobStatus) -> JobRow<'_> {
+    JobRow {
+        job: job.address.to_string(),
+        shard: job.address.shard,
+        offset: job.address.offset,
+        state: job.state.name(),
+        attempts: job.attempts,
+        worker: job.worker.as_deref(),
+        started_at_ms: job.running_since_ms,
+        next_try_at_ms: job.retry_at_ms,
+        set_aside_at_ms: job.set_aside_at_ms,
+        error: job.error.as_deref(),
+    }
 }
 
 fn first_line(error: &Value) -> String {

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use felix_client::RetryPolicy;
-use serde_json::json;
 
 use super::{Open, warn_of_creation};
 use crate::cli::GroupPolicy;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Report, row};
 use crate::parse::show_duration;
 
 /// How many retry delays are listed.
@@ -80,16 +79,18 @@ fn changed(mut policy: RetryPolicy, args: &GroupPolicy) -> Result<Option<RetryPo
 }
 
 fn report(group: &str, own: Option<RetryPolicy>) -> Report {
-    const FIELDS: &[Field] = &[
-        Field::plain("group"),
-        Field::plain("default"),
-        Field::plain("attempts"),
-        Field::plain("backoff_ms"),
-        Field::plain("backoff_max_ms"),
-        Field::plain("multiplier"),
-        Field::plain("jitter_percent"),
-        Field::plain("delays"),
-    ];
+    row! {
+        struct Row<'a> {
+            group: &'a str,
+            default: bool,
+            attempts: u32,
+            backoff_ms: u64,
+            backoff_max_ms: u64,
+            multiplier: u32,
+            jitter_percent: u32,
+            delays: String,
+        }
+    }
     let policy = own.unwrap_or_default();
     let delays = (1..policy.attempts).map(|attempt| policy.delay(attempt));
     let total: Duration = delays.clone().sum();
@@ -101,15 +102,15 @@ fn report(group: &str, own: Option<RetryPolicy>) -> Report {
         shown.push("…".to_owned());
     }
     shown.push(format!("({} in all)", show_duration(total)));
-    let row = json!({
-        "group": group,
-        "default": own.is_none(),
-        "attempts": policy.attempts,
-        "backoff_ms": policy.backoff_ms(),
-        "backoff_max_ms": policy.backoff_max_ms(),
-        "multiplier": policy.multiplier,
-        "jitter_percent": policy.jitter_percent,
-        "delays": shown.join(" "),
-    });
-    Report::one("felixctl.group.policy/1", FIELDS, &row)
+    let row = Row {
+        group,
+        default: own.is_none(),
+        attempts: policy.attempts,
+        backoff_ms: policy.backoff_ms(),
+        backoff_max_ms: policy.backoff_max_ms(),
+        multiplier: policy.multiplier,
+        jitter_percent: policy.jitter_percent,
+        delays: shown.join(" "),
+    };
+    Report::of("felixctl.group.policy/1", &row)
 }

@@ -1,7 +1,6 @@
 //! `group create` and `group seek`: sets a group's position.
 
 use felix_client::{CallFailed, Group, Position, SeekPlan};
-use serde_json::{Value, json};
 
 use super::{Open, warn_of_creation};
 use crate::cli::GroupOf;
@@ -10,7 +9,7 @@ use crate::commands::history::StoreWait;
 use crate::commands::sub::reading::client_start;
 use crate::confirm::{self, Confirmation};
 use crate::exit::Failure;
-use crate::output::{Field, Report, counted};
+use crate::output::{counted, row};
 use crate::parse::Start;
 
 /// How many ranges of dropped jobs the question names.
@@ -65,30 +64,29 @@ pub(super) async fn seek(
 }
 
 pub(super) async fn dry_run(app: &App, args: &GroupOf, to: Start) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("shard"),
-        Field::plain("offset"),
-        Field::plain("repeated"),
-        Field::plain("restarted"),
-        Field::plain("dropped"),
-        Field::plain("dropped_jobs"),
-    ];
+    row! {
+        struct Row {
+            shard: u32,
+            offset: u64,
+            repeated: u64,
+            restarted: u64,
+            dropped: u64,
+            dropped_jobs: Vec<String>,
+        }
+    }
     let wanted = Move::new(app, args, to).await?;
     wanted.open.warn_if_unknown(app, args).await?;
     let plans = wanted.plans().await?;
-    let rows = wanted.shards.iter().zip(&plans).map(|(&shard, plan)| {
-        json!({
-            "shard": shard,
-            "offset": plan.offset,
-            "repeated": plan.repeated,
-            "restarted": plan.restarted,
-            "dropped": plan.dropped,
-            "dropped_jobs": Value::from_iter(dropped_jobs(shard, plan)),
-        })
+    let rows = wanted.shards.iter().zip(&plans).map(|(&shard, plan)| Row {
+        shard,
+        offset: plan.offset,
+        repeated: plan.repeated,
+        restarted: plan.restarted,
+        dropped: plan.dropped,
+        dropped_jobs: dropped_jobs(shard, plan).collect(),
     });
-    let report = Report::list("felixctl.group.seek.plan/1", FIELDS, rows);
     wanted.open.client.close().await;
-    Ok(app.output.report(&report)?)
+    Ok(app.output.list("felixctl.group.seek.plan/1", rows)?)
 }
 
 impl<'a> Move<'a> {
@@ -172,17 +170,18 @@ impl<'a> Move<'a> {
     }
 
     async fn report(self, app: &App, positions: &[Position]) -> Result<(), Failure> {
-        const FIELDS: &[Field] = &[
-            Field::plain("shard"),
-            Field::plain("offset"),
-            Field::plain("moved"),
-        ];
+        row! { struct Row { shard: u32, offset: u64, moved: bool } }
         self.open.client.close().await;
-        let rows = self.shards.iter().zip(positions).map(|(shard, position)| {
-            json!({"shard": shard, "offset": position.offset, "moved": position.moved})
-        });
-        let report = Report::list("felixctl.group.position/1", FIELDS, rows);
-        Ok(app.output.report(&report)?)
+        let rows = self
+            .shards
+            .iter()
+            .zip(positions)
+            .map(|(&shard, position)| Row {
+                shard,
+                offset: position.offset,
+                moved: position.moved,
+            });
+        Ok(app.output.list("felixctl.group.position/1", rows)?)
     }
 }
 

@@ -1,21 +1,21 @@
 //! `group settings` and `group members`: shows a group's workers, and changes how they get jobs.
 
-use serde_json::json;
-
 use super::Open;
 use crate::cli::GroupSettingsArgs;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::row;
 use crate::parse::show_duration;
 
 pub(super) async fn settings(app: &App, args: &GroupSettingsArgs) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("group"),
-        Field::plain("shared"),
-        Field::plain("max_running"),
-        Field::plain("rate"),
-    ];
+    row! {
+        struct Row<'a> {
+            group: &'a str,
+            shared: bool,
+            max_running: Option<u32>,
+            rate: Option<String>,
+        }
+    }
     let open = Open::new(app).await?;
     let group = open.group(&args.stream, &args.group)?;
     // This suggests similar names for a stream that does not exist.
@@ -38,23 +38,19 @@ pub(super) async fn settings(app: &App, args: &GroupSettingsArgs) -> Result<(), 
         return Err(unknown);
     }
     open.client.close().await;
-    let row = json!({
-        "group": args.group,
-        "shared": settings.shared,
-        "max_running": settings.max_running,
-        "rate": settings.rate.map(|rate| format!("{}/{}", rate.jobs, show_duration(rate.per))),
-    });
-    Ok(app
-        .output
-        .report(&Report::one("felixctl.group.settings/1", FIELDS, &row))?)
+    let row = Row {
+        group: &args.group,
+        shared: settings.shared,
+        max_running: settings.max_running,
+        rate: settings
+            .rate
+            .map(|rate| format!("{}/{}", rate.jobs, show_duration(rate.per))),
+    };
+    Ok(app.output.one("felixctl.group.settings/1", &row)?)
 }
 
 pub(super) async fn members(app: &App, stream: &str, group: &str) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("member"),
-        Field::plain("shards"),
-        Field::plain("silent_ms"),
-    ];
+    row! { struct Row<'a> { member: &'a str, shards: &'a [u32], silent_ms: u64 } }
     let open = Open::new(app).await?;
     let unknown = open.unknown_group(app, stream, group).await?;
     let members = open.group(stream, group)?.members().await?;
@@ -62,11 +58,10 @@ pub(super) async fn members(app: &App, stream: &str, group: &str) -> Result<(), 
     if let Some(unknown) = unknown.filter(|_| members.is_empty()) {
         return Err(unknown);
     }
-    let rows = members.iter().map(|member| {
-        let silent_ms = member.last_seen.as_millis() as u64;
-        json!({"member": member.name, "shards": member.shards, "silent_ms": silent_ms})
+    let rows = members.iter().map(|member| Row {
+        member: &member.name,
+        shards: &member.shards,
+        silent_ms: member.last_seen.as_millis() as u64,
     });
-    Ok(app
-        .output
-        .report(&Report::list("felixctl.group.members/1", FIELDS, rows))?)
+    Ok(app.output.list("felixctl.group.members/1", rows)?)
 }

@@ -1,14 +1,13 @@
 //! Finds and skips damaged objects, and resumes deletion after a loss.
 
 use felix_client::raw::{HistoryFaults, ObjectFault, RawStream};
-use serde_json::json;
 
 use super::faults::{self, may_reach};
 use super::{History, overview, refusal};
 use crate::commands::Collection;
 use crate::confirm::{self, Confirmation};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, counted};
+use crate::output::{counted, row};
 
 /// The most damaged objects that a broker lists for one shard.
 const LISTED_MAX: usize = 100;
@@ -22,12 +21,14 @@ impl History<'_> {
     }
 
     pub(super) async fn verify(&self, stream: Option<String>) -> Result<(), Failure> {
-        const FIELDS: &[Field] = &[
-            Field::plain("stream"),
-            Field::plain("shard"),
-            Field::plain("pieces"),
-            Field::plain("faults"),
-        ];
+        row! {
+            struct Row {
+                stream: String,
+                shard: u32,
+                pieces: u64,
+                faults: Vec<String>,
+            }
+        }
         let streams = match stream {
             Some(stream) => vec![stream],
             None => {
@@ -59,13 +60,15 @@ impl History<'_> {
                 };
                 let lines = Vec::from_iter(faults.iter().map(ToString::to_string));
                 all_faults.extend(faults);
-                rows.push(
-                    json!({"stream": stream, "shard": shard, "pieces": pieces, "faults": lines}),
-                );
+                rows.push(Row {
+                    stream: stream.clone(),
+                    shard,
+                    pieces,
+                    faults: lines,
+                });
             }
         }
-        let report = Report::list("felixctl.history.verify/1", FIELDS, rows);
-        self.app.output.report(&report)?;
+        self.app.output.list("felixctl.history.verify/1", rows)?;
         if all_faults.is_empty() {
             let count = counted(unchecked.len() as u64, "shard");
             let Some(mut failure) = unchecked.into_iter().next() else {
@@ -96,7 +99,7 @@ impl History<'_> {
     }
 
     /// Counts a stream's shards, even if their leaders are down.
-    async fn shard_count(&self, stream: &str) -> Result<u32, Failure> {
+    pub(super) async fn shard_count(&self, stream: &str) -> Result<u32, Failure> {
         let width = self.client.stream_shards(stream).await;
         match width.map_or(0, |it| it.shards) {
             // `open` explains why the stream was not found.
@@ -141,7 +144,7 @@ impl History<'_> {
         shard: u32,
         asking: Confirmation,
     ) -> Result<(), Failure> {
-        const FIELDS: &[Field] = &[Field::plain("skipped_from"), Field::plain("continues_at")];
+        row! { struct Row { skipped_from: u64, continues_at: u64 } }
         let raw = self.client.raw();
         let raw = raw.stream(self.settings.namespace(), stream)?;
         let status = raw.history(shard).await.map_err(refusal)?;
@@ -179,11 +182,11 @@ impl History<'_> {
                 "deletion from the store is paused; copy what you need, and run `felixctl history resume {stream}`"
             ));
         }
-        let rows = skipped
-            .iter()
-            .map(|it| json!({"skipped_from": it.start, "continues_at": it.end}));
-        let report = Report::list("felixctl.history.skip/1", FIELDS, rows);
-        Ok(self.app.output.report(&report)?)
+        let rows = skipped.iter().map(|it| Row {
+            skipped_from: it.start,
+            continues_at: it.end,
+        });
+        Ok(self.app.output.list("felixctl.history.skip/1", rows)?)
     }
 
     pub(super) async fn resume(&self, stream: &str, asking: Confirmation) -> Result<(), Failure> {

@@ -14,18 +14,18 @@ use felix_meta::http::{
 use felix_model::TimeMs;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::grant_check::check_role;
 use super::roles::Roles;
-use super::{show_ms, tenant};
+use super::tenant;
 use crate::api::{Api, Created};
 use crate::cli::{AccountCommand, AccountCreate, NewKey, ServiceKeyCommand};
 use crate::commands::{App, credentials_file};
 use crate::confirm;
 use crate::credentials::now_seconds;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, optional_field};
+use crate::output::{Field, Report, optional_field, row, show_ms};
 
 const FIELDS: &[Field] = &[
     Field::plain("name"),
@@ -37,14 +37,17 @@ const FIELDS: &[Field] = &[
     }),
     optional_field!(ServiceAccountItem.scram, shown(show_mechanisms)),
 ];
-const KEY: &[Field] = &[
-    Field::plain("name"),
-    Field::plain("principal_id"),
-    Field::plain("key_id"),
-    Field::plain("key"),
-    Field::plain("file"),
-    Field::shown("expires_at_ms", show_ms),
-];
+
+row! {
+    struct KeyRow<'a> {
+        name: &'a str,
+        principal_id: String,
+        key_id: &'a str,
+        key: Option<String>,
+        file: Option<&'a Path>,
+        expires_at_ms: Option<TimeMs> => format(show_ms),
+    }
+}
 
 fn show_mechanisms(passwords: &Value) -> String {
     listed(passwords, |password: &ScramItem| &password.mechanism)
@@ -261,19 +264,17 @@ fn show_key(
         app.output
             .say("this is the only time that the key is shown; keep it where only the workload can read it")?;
     }
-    let document = json!({
-        "name": name,
-        "principal_id": principal(name),
-        "key_id": issued.key_id,
-        "key": shown,
-        "file": key_file(wanted),
-        "expires_at_ms": issued.expires_at_ms,
-    });
-    Ok(app.output.report(&Report::one(
-        "felixctl.service-account.key/1",
-        KEY,
-        &document,
-    ))?)
+    let document = KeyRow {
+        name,
+        principal_id: principal(name),
+        key_id: &issued.key_id,
+        key: shown,
+        file: key_file(wanted),
+        expires_at_ms: issued.expires_at_ms,
+    };
+    Ok(app
+        .output
+        .one("felixctl.service-account.key/1", &document)?)
 }
 
 fn principal(name: &str) -> String {

@@ -1,20 +1,21 @@
 //! `rbac actions`: lists the actions that rules can allow. `docs/reference/permissions.md` is generated from it.
 
 use felix_auth::{Action, Audience, Permission, TENANT_ADMIN_ROLE, expand, tenant_admin_policies};
-use serde_json::json;
 
 use super::roles::READY;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::row;
 
-const FIELDS: &[Field] = &[
-    Field::plain("action"),
-    Field::plain("objects"),
-    Field::plain("meaning").wide(),
-    Field::plain("implied_by").wide(),
-    Field::plain("roles"),
-];
+row! {
+    struct Row {
+        action: &'static str,
+        objects: &'static [&'static str],
+        meaning: &'static str => wide(),
+        implied_by: Vec<&'static str> => wide(),
+        roles: Vec<&'static str>,
+    }
+}
 
 const CLUSTER: &str = "cluster:*";
 const NODE: &str = "node:NAME";
@@ -32,17 +33,15 @@ pub(super) fn list(app: &App) -> Result<(), Failure> {
     let rows = Action::ALL.iter().map(|action| {
         let allows = |held: &Action| held == action || action.implied_by().contains(held);
         let roles = roles.iter().filter(|(_, held)| held.iter().any(allows));
-        json!({
-            "action": action.name(),
-            "objects": objects(*action),
-            "meaning": action.meaning(),
-            "implied_by": action.wider().map(Action::name).collect::<Vec<_>>(),
-            "roles": roles.map(|(role, _)| role).collect::<Vec<_>>(),
-        })
+        Row {
+            action: action.name(),
+            objects: objects(*action),
+            meaning: action.meaning(),
+            implied_by: action.wider().map(Action::name).collect(),
+            roles: roles.map(|(role, _)| *role).collect(),
+        }
     });
-    Ok(app
-        .output
-        .report(&Report::list("felixctl.rbac.actions/1", FIELDS, rows))?)
+    Ok(app.output.list("felixctl.rbac.actions/1", rows)?)
 }
 
 /// The built-in roles, with the actions that their tokens carry.

@@ -9,13 +9,13 @@ use felix_meta::http::{AuditPage, AuditRetention};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::{show_ms, tenant};
+use super::tenant;
 use crate::api::Api;
 use crate::cli::{AuditCommand, AuditFilter, AuditLs};
 use crate::commands::App;
 use crate::confirm::{self, Confirmation};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, counted, escape_json};
+use crate::output::{Field, Report, counted, escape_json, row, show_ms};
 
 /// The number of records to request per page.
 const PAGE_LINES: usize = 1_000;
@@ -144,11 +144,7 @@ async fn tail(app: &App, log: &Log) -> Result<(), Failure> {
 }
 
 async fn check(app: &App, log: &Log) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("whole"),
-        Field::plain("lines"),
-        Field::plain("head"),
-    ];
+    row! { struct Row { whole: bool, lines: u64, head: String } }
     let mut head = ChainHead::default();
     let mut after = Some(0);
     let mut said = ChainHead::default();
@@ -175,9 +171,12 @@ async fn check(app: &App, log: &Log) -> Result<(), Failure> {
             head.seq, said.seq
         )));
     }
-    let shown = json!({ "whole": true, "lines": head.seq, "head": head.hash });
-    app.output
-        .report(&Report::one("felixctl.audit.verify/1", FIELDS, &shown))?;
+    let shown = Row {
+        whole: true,
+        lines: head.seq,
+        head: head.hash,
+    };
+    app.output.one("felixctl.audit.verify/1", &shown)?;
     Ok(app
         .output
         .say("the hash chain is intact; keep a copy of the head hash, so that you can detect truncation later")?)

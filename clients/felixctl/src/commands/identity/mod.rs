@@ -21,21 +21,14 @@ pub(super) use session::{revoke, run as session};
 pub(super) use signing::run as keys;
 
 use felix_controlplane_client::routes::{self, TenantRoutes};
-use serde_json::Value;
 
 use super::App;
 use crate::api::Api;
 use crate::exit::Failure;
-use crate::parse::show_time;
 
 /// Returns a control plane client and the current tenant's routes.
 pub(super) async fn tenant(app: &App) -> Result<(Api, TenantRoutes), Failure> {
     let settings = app.settings()?;
     let tenant = routes::tenant(settings.tenant()?);
     Ok((app.controlplane(&settings).await?, tenant))
-}
-
-/// Formats Unix milliseconds for display.
-fn show_ms(value: &Value) -> String {
-    value.as_i64().map_or_else(|| "-".into(), show_time)
 }

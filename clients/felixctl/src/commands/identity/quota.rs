@@ -12,31 +12,31 @@ use crate::cli::{QuotaCommand, QuotaScope, QuotaSet};
 use crate::commands::App;
 use crate::confirm;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, optional_field};
+use crate::output::{Field, Report, optional_field, show_bytes};
 use crate::parse;
 
 const FIELDS: &[Field] = &[
     Field::plain("scope"),
     Field::plain("name"),
-    Field::shown("publish_bytes_per_second", size),
+    Field::shown("publish_bytes_per_second", show_bytes),
     Field::plain("publish_records_per_second"),
     Field::plain("subscriptions"),
     Field::plain("connections"),
-    Field::shown("cache_bytes", size),
-    Field::shown("stream_retention_bytes", size),
+    Field::shown("cache_bytes", show_bytes),
+    Field::shown("stream_retention_bytes", show_bytes),
     optional_field!(QuotaLimits.topic_retention_seconds),
     optional_field!(QuotaLimits.counters),
-    optional_field!(QuotaLimits.storage_bytes, shown(size)),
+    optional_field!(QuotaLimits.storage_bytes, shown(show_bytes)),
     optional_field!(QuotaLimits.shards),
 ];
 const USAGE_FIELDS: &[Field] = &[
     Field::plain("scope"),
     Field::plain("name"),
-    Field::shown("bytes", size),
-    Field::shown("limit_bytes", size),
-    Field::shown("disk_bytes", size),
-    Field::shown("history_bytes", size),
-    Field::shown("memory_bytes", size),
+    Field::shown("bytes", show_bytes),
+    Field::shown("limit_bytes", show_bytes),
+    Field::shown("disk_bytes", show_bytes),
+    Field::shown("history_bytes", show_bytes),
+    Field::shown("memory_bytes", show_bytes),
 ];
 /// The value that removes a limit.
 const NONE: &str = "none";
@@ -265,10 +265,6 @@ impl Row {
             limits: item.limits,
         }
     }
-}
-
-fn size(value: &Value) -> String {
-    value.as_u64().map_or_else(|| "-".into(), parse::show_size)
 }
 
 #[cfg(test)]

@@ -5,13 +5,13 @@ use felix_model::RevokedKind;
 
 use super::grant_check::check_principal;
 use super::roles::Roles;
-use super::{show_ms, tenant};
+use super::tenant;
 use crate::cli::{Revoke, SessionCommand};
 use crate::commands::App;
 use crate::commands::collection::pick;
 use crate::confirm;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::{Field, Report, show_ms};
 
 const FIELDS: &[Field] = &[
     Field::plain("session_id"),

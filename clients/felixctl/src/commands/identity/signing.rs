@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use felix_controlplane_client::routes::{Route, TenantRoutes};
 use felix_meta::http::SigningKeys;
-use serde_json::json;
+use serde::Serialize;
 
 use super::tenant;
 use crate::api::Api;
@@ -12,9 +12,16 @@ use crate::cli::KeysCommand;
 use crate::commands::App;
 use crate::confirm;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
+use crate::output::row;
 
-const FIELDS: &[Field] = &[Field::plain("kid"), Field::plain("state")];
+row! { struct Row<'a> { kid: &'a str, state: KeyState } }
+
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum KeyState {
+    Signs,
+    Verifies,
+}
 
 pub(in crate::commands) async fn run(app: &App, command: KeysCommand) -> Result<(), Failure> {
     let (api, routes) = tenant(app).await?;
@@ -102,13 +109,11 @@ async fn keys(api: &Api, route: Route<SigningKeys>) -> Result<SigningKeys, Failu
 fn show(app: &App, keys: &SigningKeys) -> Result<(), Failure> {
     let items = keys.verifying.iter().map(|kid| {
         let state = if *kid == keys.current {
-            "signs"
+            KeyState::Signs
         } else {
-            "verifies"
+            KeyState::Verifies
         };
-        json!({ "kid": kid, "state": state })
+        Row { kid, state }
     });
-    Ok(app
-        .output
-        .report(&Report::list("felixctl.keys.ls/1", FIELDS, items))?)
+    Ok(app.output.list("felixctl.keys.ls/1", items)?)
 }

@@ -250,7 +250,7 @@ impl Rounds<'_> {
                 Ok(Stored::Scheduled(record)) => {
                     self.tally.add_stored(&batch, None);
                     self.tally.repeated += u64::from(record.repeated);
-                    ids.push(schedule::row(&record));
+                    ids.push(schedule::scheduled_row(&record));
                 }
                 Err(error) => {
                     if error.retry() == Retry::OutcomeUnknown {

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
-
 use super::sender::Batch;
 use crate::cli::Pub;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Output, Report, counted};
+use crate::output::{Output, counted, row};
 use crate::parse::LineSet;
 
 /// The JSON error field that holds the number of an input line that is too long or invalid.
@@ -74,22 +72,24 @@ impl<'a> Tally<'a> {
 
     /// Reports a run that published all its input.
     pub(super) fn report(&self, output: Output) -> Result<(), Failure> {
-        const FIELDS: &[Field] = &[
-            Field::plain("stream"),
-            Field::plain("published"),
-            Field::plain("acknowledged"),
-            Field::plain("first_offset"),
-            Field::plain("last_offset"),
-        ];
+        row! {
+            struct Row<'a> {
+                stream: &'a str,
+                published: u64,
+                acknowledged: u64,
+                first_offset: Option<u64>,
+                last_offset: Option<u64>,
+            }
+        }
         if output.is_json() {
-            let report = json!({
-                "stream": self.args.stream,
-                "published": self.records,
-                "acknowledged": self.records,
-                "first_offset": self.first_offset,
-                "last_offset": self.last_offset,
-            });
-            return Ok(output.report(&Report::one("felixctl.pub/1", FIELDS, &report))?);
+            let report = Row {
+                stream: &self.args.stream,
+                published: self.records,
+                acknowledged: self.records,
+                first_offset: self.first_offset,
+                last_offset: self.last_offset,
+            };
+            return Ok(output.one("felixctl.pub/1", &report)?);
         }
         if self.records == 0 {
             return Ok(output.say("No input; nothing was published.")?);

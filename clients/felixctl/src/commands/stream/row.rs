@@ -8,9 +8,8 @@ use felix_model::Routing;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::show_bytes;
 use crate::commands::stream_stats::Contents;
-use crate::output::Field;
+use crate::output::{Field, show_bytes};
 use crate::parse::show_duration;
 
 pub(super) const LIST_FIELDS: &[Field] = &[

@@ -13,20 +13,7 @@ use crate::api::Created;
 use crate::cli::{TemplateCommand, TemplateSet};
 use crate::confirm;
 use crate::exit::Failure;
-use crate::output::{Field, Report};
-
-const FIELDS: &[Field] = &[
-    Field::plain("template"),
-    Field::plain("prefix"),
-    Field::plain("streams"),
-    Field::plain("caches"),
-    Field::plain("rooms_max"),
-];
-const ROOM_FIELDS: &[Field] = &[
-    Field::plain("kind"),
-    Field::plain("name"),
-    Field::plain("status"),
-];
+use crate::output::row;
 
 pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failure> {
     let templates = Collection::open(app, &app.settings()?, "template").await?;
@@ -35,9 +22,7 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
     match command {
         TemplateCommand::Ls => {
             let items = templates.templates().await?.into_iter().map(Row::of);
-            Ok(app
-                .output
-                .report(&Report::list("felixctl.template.ls/1", FIELDS, items))?)
+            Ok(app.output.list("felixctl.template.ls/1", items)?)
         }
         TemplateCommand::Show { template } => {
             let held: TemplateRecord = templates.get(&template).await?;
@@ -71,11 +56,9 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
                 Created::Unchanged => "was already open",
             };
             app.output.say(&format!("room {scope} {state}"))?;
-            Ok(app.output.report(&Report::list(
-                "felixctl.template.open/1",
-                ROOM_FIELDS,
-                parts(&answer),
-            ))?)
+            Ok(app
+                .output
+                .list("felixctl.template.open/1", parts(&answer))?)
         }
         TemplateCommand::Rm { template, yes } => {
             templates.get::<TemplateRecord>(&template).await?;
@@ -87,14 +70,15 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
     }
 }
 
-/// A template, with only the names of its streams and caches.
-#[derive(Serialize)]
-struct Row {
-    template: String,
-    prefix: String,
-    streams: String,
-    caches: String,
-    rooms_max: u32,
+row! {
+    /// A template, with only the names of its streams and caches.
+    struct Row {
+        template: String,
+        prefix: String,
+        streams: String,
+        caches: String,
+        rooms_max: u32,
+    }
 }
 
 impl Row {
@@ -111,22 +95,30 @@ impl Row {
     }
 }
 
-/// A stream or cache of a room.
+row! {
+    /// A stream or cache of a room.
+    struct PartRow<'a> {
+        kind: PartKind,
+        name: &'a str,
+        status: ItemStatus,
+    }
+}
+
 #[derive(Serialize)]
-struct PartRow<'a> {
-    kind: &'static str,
-    name: &'a str,
-    status: ItemStatus,
+#[serde(rename_all = "snake_case")]
+enum PartKind {
+    Stream,
+    Cache,
 }
 
 fn parts(answer: &ResourcesAnswer) -> impl Iterator<Item = PartRow<'_>> {
     let streams = answer.streams.iter().map(|stream| PartRow {
-        kind: "stream",
+        kind: PartKind::Stream,
         name: stream.stream.stream.as_str(),
         status: stream.status,
     });
     let caches = answer.caches.iter().map(|cache| PartRow {
-        kind: "cache",
+        kind: PartKind::Cache,
         name: cache.cache.cache.as_str(),
         status: cache.status,
     });
