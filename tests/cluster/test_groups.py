@@ -137,9 +137,13 @@ def test_a_listing_shows_the_shards_that_answer_and_names_the_others(cluster):
     served = [shard for shard, leader in enumerate(leaders) if leader != leaders[0]]
 
     def listing(*command):
-        done = cluster.attempt("group", *command, "--json", *cluster.via(leaders[served[0]]), timeout="3s")
+        done = cluster.attempt(*command, "--json", *cluster.via(leaders[served[0]]), timeout="3s")
         assert f"shard 0 of stream {stream} is missing" in done.stderr
         return done.returncode, [it["shard"] for it in json.loads(done.stdout)["items"]]
 
-    assert listing("ls") == (0, served)
-    assert listing("ls", stream) == (UNAVAILABLE, served)
+    assert listing("group", "ls") == (UNAVAILABLE, served)
+    assert listing("group", "ls", stream) == (UNAVAILABLE, served)
+    assert listing("history", "status", stream) == (UNAVAILABLE, served)
+    assert listing("transaction", "ls", "--stream", stream) == (UNAVAILABLE, [])
+    streams = cluster.attempt("stream", "ls", "-o", "wide", *cluster.via(leaders[served[0]]), timeout="3s")
+    assert stream in streams.stdout and f"size of stream {stream} are missing" in streams.stderr, streams

@@ -23,6 +23,7 @@ mod launch;
 mod login;
 mod members;
 mod namespace;
+mod partial;
 mod publish;
 mod purge;
 mod replication;
@@ -50,11 +51,11 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::time::Duration;
 
-use crate::cli::{Command, Connection, Global, GroupCommand};
+use crate::cli::{Command, ConnectionOptions, Global, GroupCommand};
 use crate::contexts::Contexts;
 use crate::exit::Failure;
 use crate::output::Output;
-use crate::settings::{SettingOrigins, Settings};
+use crate::settings::Settings;
 use crate::surroundings::Surroundings;
 
 /// The request timeout when `--timeout` is not given.
@@ -65,8 +66,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct App {
     /// The global flags.
     pub global: Global,
-    /// Records which settings came from flags and which from the environment.
-    pub given: SettingOrigins,
     /// The process's environment.
     pub surroundings: Surroundings,
     /// Prints the results.
@@ -170,13 +169,12 @@ impl App {
 
     /// Like [`Self::settings`], as if this credentials file had been named.
     fn settings_with_credentials(&self, file: &Path) -> Result<Settings, Failure> {
-        self.settings_from(Connection {
-            credentials_file: Some(file.to_owned()),
-            ..self.global.connection.clone()
-        })
+        let mut given = self.global.connection.clone();
+        given.flags.credentials_file = Some(file.to_owned());
+        self.settings_from(given)
     }
 
-    fn settings_from(&self, connection: Connection) -> Result<Settings, Failure> {
+    fn settings_from(&self, given: ConnectionOptions) -> Result<Settings, Failure> {
         let contexts = match self.config_file() {
             Ok(file) => Contexts::load(&file)?.with_full_paths(&file),
             // Without a home there are no contexts; flags and environment may be enough.
@@ -189,7 +187,7 @@ impl App {
                 file.display()
             ));
         }
-        Settings::resolve(&self.given, connection, &contexts, named)
+        Settings::resolve(given, &contexts, named)
     }
 
     /// How long a request may take.

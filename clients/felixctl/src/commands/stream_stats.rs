@@ -6,6 +6,7 @@ use std::time::Duration;
 use felix_client::raw::{DescribedStream, List, RawDescribe, ShardHistory, StreamName};
 use felix_client::{Client, PageLimits};
 use felix_meta::StreamRecord;
+use futures_util::StreamExt as _;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
@@ -23,6 +24,9 @@ const RECORDS_MEANS: &str = "offsets from the oldest record to the newest, inclu
 
 /// The most shards to measure. Measuring opens each shard, so a longer list is shown without numbers.
 const SHARDS_MAX: u64 = 1024;
+
+/// How many streams are measured together, so that one with a shard that is down does not hold up the others.
+const STREAMS_AT_ONCE: usize = 16;
 
 /// The least time for finding a shard's last record if that is probably on disk, but may be in the history store.
 const DISK_WAIT_MIN: Duration = Duration::from_secs(1);
@@ -79,29 +83,62 @@ pub(super) async fn add_contents(app: &App, streams: &[StreamRecord], contents: 
     let measured = async {
         let settings = app.settings()?;
         let client = connect(app, &settings).await?;
-        for (stream, contents) in streams.iter().zip(contents) {
-            let mut places = Vec::new();
-            if stream.may_have_history {
-                let found = measure_history(app, &client, stream, contents).await;
-                places = found.unwrap_or_default();
-            }
-            let measured = measure(app, &client, stream, contents, &places, store_deadline).await;
-            if measured.is_some() {
-                explain(app, &client, stream, contents).await;
-            }
+        let mut measuring = Vec::new();
+        for (stream, contents) in streams.iter().zip(&mut *contents) {
+            measuring.push(add_to_stream(
+                app,
+                &client,
+                stream,
+                contents,
+                store_deadline,
+            ));
         }
+        futures_util::stream::iter(measuring)
+            .buffer_unordered(STREAMS_AT_ONCE)
+            .collect::<()>()
+            .await;
         client.close().await;
         Ok::<_, crate::exit::Failure>(())
     };
-    match tokio::time::timeout(app.timeout(), Box::pin(measured)).await {
+    let measured = tokio::time::timeout(app.timeout(), Box::pin(measured)).await;
+    match measured {
         Ok(Ok(())) => {}
         Ok(Err(failure)) => app
             .output
             .note(&format!("Records and sizes are missing: {failure}")),
-        Err(_) => app
-            .output
-            .note("Records and sizes are missing: the brokers took too long."),
+        Err(_) => {
+            for (stream, contents) in streams.iter().zip(contents) {
+                if contents.records.is_none() {
+                    warn_of_missing(app, stream, "the brokers took too long");
+                }
+            }
+        }
     }
+}
+
+async fn add_to_stream(
+    app: &App,
+    client: &Client,
+    stream: &StreamRecord,
+    contents: &mut Contents,
+    store_deadline: Instant,
+) {
+    let mut places = Vec::new();
+    if stream.may_have_history {
+        let found = measure_history(app, client, stream, contents).await;
+        places = found.unwrap_or_default();
+    }
+    let measured = measure(app, client, stream, contents, &places, store_deadline).await;
+    if measured.is_some() {
+        explain(app, client, stream, contents).await;
+    }
+}
+
+fn warn_of_missing(app: &App, stream: &StreamRecord, why: &str) {
+    let name = &stream.stream;
+    app.output.warn(&format!(
+        "the records and size of stream {name} are missing: {why}"
+    ));
 }
 
 /// Adds one stream's statistics. If a request is refused or a shard cannot answer, stops and keeps the statistics
@@ -119,7 +156,8 @@ async fn measure(
     let described = client.raw().describe_at_leaders(request).await.ok()?;
     let described = described.iter().find(|it| it.error == 0)?;
     let shards: Vec<_> = described.shards.iter().collect();
-    if shards.iter().any(|it| it.error != 0) {
+    if let Some(index) = shards.iter().position(|it| it.error != 0) {
+        warn_of_missing(app, stream, &format!("shard {index} is unavailable"));
         return None;
     }
     let records: u64 = shards

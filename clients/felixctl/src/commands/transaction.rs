@@ -8,16 +8,18 @@ use felix_client::raw::transactions::{
     ShardAbort, TransactionAbort, TransactionError, TransactionListing,
 };
 use felix_client::raw::{OpenTransaction, RawStream};
-use serde_json::{Value, json};
+use felix_model::StreamId;
+use felix_model::routing::TRANSACTION_SHARDS;
 
 use super::App;
 use super::connect::connect;
+use super::partial::Partial;
 use super::sub::reading::existing;
 use super::token::Claims;
 use crate::cli::TransactionCommand;
 use crate::confirm::{self, Confirmation};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report};
+use crate::output::row;
 use crate::parse::{show_duration, show_time};
 use crate::settings::Settings;
 
@@ -40,20 +42,7 @@ pub(super) async fn run(app: &App, command: &TransactionCommand) -> Result<(), F
             stream: Some(stream),
             limit,
             ..
-        } => {
-            let open = open(app, &settings, &client, stream).await;
-            if let Ok((_, open)) = &open
-                && open.iter().any(|it| it.id.is_none())
-                && let Some(MissingPermission {
-                    permission: missing,
-                    ..
-                }) = missing_permission(app, &settings).await
-            {
-                app.output
-                    .warn(&format!("showing every id needs {missing}"));
-            }
-            open.and_then(|(_, open)| list_open(app, &open, *limit))
-        }
+        } => list_open(app, &settings, &client, stream, *limit).await,
         TransactionCommand::Abort {
             hanging: Some(stream),
             yes,
@@ -80,22 +69,16 @@ async fn list(
     all: bool,
     limit: usize,
 ) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("id"),
-        Field::plain("state"),
-        Field::plain("started"),
-        Field::plain("timeout"),
-        Field::plain("shards"),
-        Field::plain("producer"),
-        Field::plain("epoch"),
-    ];
-    let found = client.raw().transactions(!all, limit).await?;
+    let ask = |shard| async move { Ok(client.raw().transactions(shard, !all, limit).await?) };
+    let coordinators = StreamId::transactions().stream;
+    let mut found = Partial::of_stream(coordinators.as_str(), TRANSACTION_SHARDS, ask).await?;
+    found.rows.sort_by(|one, other| one.id.cmp(&other.id));
     if let Some(MissingPermission {
         permission: missing,
         has_some,
     }) = missing_permission(app, settings).await
     {
-        if found.is_empty() && !has_some {
+        if found.rows.is_empty() && !has_some {
             let message = "the token is not allowed to list any transactional id";
             return Err(Failure::new(Exit::Refused, message)
                 .with_code("forbidden")
@@ -105,13 +88,12 @@ async fn list(
             "only the ids that this token may use are listed; listing all of them needs {missing}"
         ));
     }
-    let rows = found.iter().take(limit).map(row);
-    app.output
-        .report(&Report::list("felixctl.transaction.ls/1", FIELDS, rows))?;
-    if found.len() > limit {
+    let rows = found.rows.iter().take(limit).map(id_row);
+    app.output.list("felixctl.transaction.ls/1", rows)?;
+    if found.rows.len() > limit {
         app.output.warn_of_more(limit as u64);
     }
-    Ok(())
+    found.check(app.output)
 }
 
 /// Checks whether the token may use every transactional id. If not, returns the missing permission and whether the
@@ -132,7 +114,19 @@ async fn missing_permission(app: &App, settings: &Settings) -> Option<MissingPer
     (!objects.contains(&all.as_str())).then_some(missing)
 }
 
-fn row(listing: &TransactionListing) -> Value {
+row! {
+    struct IdRow<'a> {
+        id: &'a str,
+        state: &'a str,
+        started: Option<String>,
+        timeout: String,
+        shards: Vec<String>,
+        producer: String,
+        epoch: i16,
+    }
+}
+
+fn id_row(listing: &TransactionListing) -> IdRow<'_> {
     let shards = listing
         .participants
         .iter()
@@ -143,64 +137,76 @@ fn row(listing: &TransactionListing) -> Value {
                 participant.namespace, participant.name, participant.shard
             ),
         });
-    json!({
-        "id": listing.id.as_str(),
-        "state": listing.state.as_str(),
-        "started": (listing.started_ms >= 0).then(|| show_time(listing.started_ms)),
-        "timeout": show_duration(Duration::from_millis(listing.timeout_ms.into())),
-        "shards": shards.collect::<Vec<_>>(),
+    IdRow {
+        id: listing.id.as_str(),
+        state: listing.state.as_str(),
+        started: (listing.started_ms >= 0).then(|| show_time(listing.started_ms)),
+        timeout: show_duration(Duration::from_millis(listing.timeout_ms.into())),
+        shards: shards.collect(),
         // Print the id as a string, because JSON parsers round integers this large.
-        "producer": listing.producer.to_string(),
-        "epoch": listing.epoch,
-    })
+        producer: listing.producer.to_string(),
+        epoch: listing.epoch,
+    }
 }
 
-/// The transactions that are open on a stream.
+/// The transactions that are open on a stream, without their ids.
 async fn open(
     app: &App,
     settings: &Settings,
     client: &Client,
     stream: &str,
-) -> Result<(RawStream, Vec<OpenTransaction>), Failure> {
+) -> Result<(RawStream, Partial<OpenTransaction>), Failure> {
     let attempt = || async {
         let raw = client.raw().stream(settings.namespace(), stream)?;
         let width = client.stream_shards(stream).await?;
-        let open = raw.open_transactions(width.shards).await?;
+        let asked = &raw;
+        let ask = |shard| async move { Ok(asked.open_on_shard(shard).await?) };
+        let open = Partial::of_stream(stream, width.shards, ask).await?;
         Ok((raw, open))
     };
     existing(app, settings, stream, attempt).await
 }
 
-fn list_open(app: &App, open: &[OpenTransaction], limit: usize) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("shard"),
-        Field::plain("offset"),
-        Field::plain("held"),
-        Field::plain("started"),
-        Field::plain("id"),
-        Field::plain("producer"),
-        Field::plain("hanging"),
-    ];
-    let rows = open.iter().take(limit).map(|transaction| {
-        json!({
-            "shard": transaction.shard,
-            "offset": transaction.offset,
-            "held": transaction.held,
-            "started": show_time(transaction.started_ms),
-            "id": transaction.id,
-            "producer": transaction.producer.to_string(),
-            "hanging": transaction.is_hanging,
-        })
+async fn list_open(
+    app: &App,
+    settings: &Settings,
+    client: &Client,
+    stream: &str,
+    limit: usize,
+) -> Result<(), Failure> {
+    row! {
+        struct Row<'a> {
+            shard: u32,
+            offset: u64,
+            held: u64,
+            started: String,
+            id: Option<&'a str>,
+            producer: String,
+            hanging: bool,
+        }
+    }
+    let (_, mut found) = open(app, settings, client, stream).await?;
+    client.raw().identify_transactions(&mut found.rows).await;
+    if found.rows.iter().any(|it| it.id.is_none())
+        && let Some(missing) = missing_permission(app, settings).await
+    {
+        app.output
+            .warn(&format!("showing every id needs {}", missing.permission));
+    }
+    let rows = found.rows.iter().take(limit).map(|transaction| Row {
+        shard: transaction.shard,
+        offset: transaction.offset,
+        held: transaction.held,
+        started: show_time(transaction.started_ms),
+        id: transaction.id.as_deref(),
+        producer: transaction.producer.to_string(),
+        hanging: transaction.is_hanging,
     });
-    app.output.report(&Report::list(
-        "felixctl.transaction.ls.stream/1",
-        FIELDS,
-        rows,
-    ))?;
-    if open.len() > limit {
+    app.output.list("felixctl.transaction.ls.stream/1", rows)?;
+    if found.rows.len() > limit {
         app.output.warn_of_more(limit as u64);
     }
-    Ok(())
+    found.check(app.output)
 }
 
 async fn abort(app: &App, client: &Client, id: &str, asking: Confirmation) -> Result<(), Failure> {
@@ -239,7 +245,9 @@ async fn abort_hanging(
     stream: &str,
     asking: Confirmation,
 ) -> Result<(), Failure> {
-    let (raw, mut hanging) = open(app, settings, client, stream).await?;
+    let (raw, mut found) = open(app, settings, client, stream).await?;
+    let mut hanging = std::mem::take(&mut found.rows);
+    found.check(app.output)?;
     hanging.retain(|transaction| transaction.is_hanging);
     let count = hanging.len();
     if count == 0 {
@@ -269,14 +277,11 @@ async fn abort_hanging(
 }
 
 fn aborted(app: &App, count: usize, text: &str) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[Field::plain("aborted")];
+    row! { struct Row { aborted: usize } }
     if !app.output.is_json() {
         return Ok(app.output.say(text)?);
     }
-    let report = Report::one(
-        "felixctl.transaction.abort/1",
-        FIELDS,
-        &json!({"aborted": count}),
-    );
-    Ok(app.output.report(&report)?)
+    Ok(app
+        .output
+        .one("felixctl.transaction.abort/1", &Row { aborted: count })?)
 }

@@ -30,34 +30,48 @@ pub struct OpenTransaction {
 }
 
 impl Raw {
-    /// Lists the transactional ids that the caller may use, sorted by id. With `unfinished`, lists only ids that have
-    /// an unfinished transaction. Stops fetching once it has more than `limit` ids.
+    /// Lists the transactional ids of one coordinator that the caller may use. With `unfinished`, lists only ids that
+    /// have an unfinished transaction. Stops fetching once it has more than `limit` ids.
     ///
     /// # Errors
-    /// If any coordinator does not answer.
+    /// If the coordinator does not answer.
     pub async fn transactions(
         &self,
+        shard: u32,
         unfinished: bool,
         limit: usize,
     ) -> Result<Vec<TransactionListing>, CallFailed> {
         let mut found: Vec<TransactionListing> = Vec::new();
-        for shard in 0..TRANSACTION_SHARDS {
-            let mut after = None;
-            let mut more = true;
-            while more && found.len() <= limit {
-                let request = TransactionList {
-                    shard,
-                    after,
-                    unfinished,
-                };
-                let page = self.transaction(request).await?;
-                found.extend(page.transactions.iter());
-                after = found.last().map(|last| last.id.clone());
-                more = page.more;
-            }
+        let mut more = true;
+        while more && found.len() <= limit {
+            let request = TransactionList {
+                shard,
+                after: found.last().map(|last| last.id.clone()),
+                unfinished,
+            };
+            let page = self.transaction(request).await?;
+            found.extend(page.transactions.iter());
+            more = page.more;
         }
-        found.sort_by(|one, other| one.id.cmp(&other.id));
         Ok(found)
+    }
+
+    /// Fills in the ids of open transactions, until a coordinator does not answer. That is no error, because a
+    /// coordinator that is down is a likely reason for open transactions.
+    pub async fn identify_transactions(&self, open: &mut [OpenTransaction]) {
+        if open.is_empty() {
+            return;
+        }
+        let mut ids = HashMap::new();
+        for shard in 0..TRANSACTION_SHARDS {
+            let Ok(known) = self.transactions(shard, true, usize::MAX).await else {
+                break;
+            };
+            ids.extend(known.into_iter().map(|it| (it.producer, it.id)));
+        }
+        for transaction in open {
+            transaction.id = ids.get(&transaction.producer).map(ToString::to_string);
+        }
     }
 }
 
@@ -69,31 +83,32 @@ impl RawStream {
     pub async fn open_transactions(&self, shards: u32) -> Result<Vec<OpenTransaction>, CallFailed> {
         let mut open = Vec::new();
         for shard in 0..shards {
-            let listed = self.producers(ShardProducers { shard }).await?;
-            open.extend(listed.producers.iter().filter_map(|producer| {
-                let offset = producer.open_offset?;
-                Some(OpenTransaction {
-                    shard,
-                    offset,
-                    held: listed.committed.saturating_sub(offset),
-                    started_ms: producer.started_ms,
-                    producer: producer.producer,
-                    id: None,
-                    is_hanging: producer.hanging != 0,
-                })
-            }));
+            open.extend(self.open_on_shard(shard).await?);
         }
-        if !open.is_empty() {
-            // Ignore an error here, and list the transactions without their ids. A coordinator that is down is a likely
-            // reason for open transactions, so the list must be available in that case too.
-            let known = self.raw.transactions(true, usize::MAX).await;
-            let known = known.unwrap_or_default().into_iter();
-            let ids: HashMap<_, _> = known.map(|it| (it.producer, it.id)).collect();
-            for transaction in &mut open {
-                transaction.id = ids.get(&transaction.producer).map(ToString::to_string);
-            }
-        }
-        open.sort_by_key(|it| (it.shard, it.offset));
+        self.raw.identify_transactions(&mut open).await;
+        Ok(open)
+    }
+
+    /// Lists the open transactions on one shard, sorted by offset and without their ids.
+    ///
+    /// # Errors
+    /// If the shard does not answer.
+    pub async fn open_on_shard(&self, shard: u32) -> Result<Vec<OpenTransaction>, CallFailed> {
+        let listed = self.producers(ShardProducers { shard }).await?;
+        let open = listed.producers.iter().filter_map(|producer| {
+            let offset = producer.open_offset?;
+            Some(OpenTransaction {
+                shard,
+                offset,
+                held: listed.committed.saturating_sub(offset),
+                started_ms: producer.started_ms,
+                producer: producer.producer,
+                id: None,
+                is_hanging: producer.hanging != 0,
+            })
+        });
+        let mut open: Vec<_> = open.collect();
+        open.sort_by_key(|it| it.offset);
         Ok(open)
     }
 }

@@ -1,15 +1,15 @@
 //! `group dead-letters`: lists, searches, redrives and discards dead letters.
 
 use felix_client::{DeadLetter, Group, LetterSearch};
-use serde_json::json;
+use serde_json::Value;
 
 use super::Open;
-use super::partial::Partial;
 use crate::cli::{DeadLettersCommand, GroupOf};
 use crate::commands::App;
+use crate::commands::partial::Partial;
 use crate::confirm;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, json_text};
+use crate::output::{json_text, row};
 use crate::parse::show_time;
 
 pub(super) async fn run(app: &App, command: DeadLettersCommand) -> Result<(), Failure> {
@@ -50,18 +50,20 @@ async fn list(
     search: &LetterSearch,
     limit: usize,
 ) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("shard"),
-        Field::plain("offset"),
-        Field::plain("attempts"),
-        Field::plain("reason"),
-        Field::plain("set_aside_at"),
-        Field::plain("set_aside_at_ms"),
-        Field::plain("key"),
-        Field::plain("key_encoding"),
-        Field::plain("value"),
-        Field::plain("value_encoding"),
-    ];
+    row! {
+        struct Row {
+            shard: u32,
+            offset: u64,
+            attempts: u32,
+            reason: String,
+            set_aside_at: Option<String>,
+            set_aside_at_ms: Option<i64>,
+            key: Value,
+            key_encoding: Value,
+            value: Value,
+            value_encoding: Value,
+        }
+    }
     let open = Open::new(app).await?;
     let group = &open.group(&args.stream, &args.group)?;
     open.warn_if_unknown(app, args).await?;
@@ -78,26 +80,25 @@ async fn list(
         for letter in letters.into_iter().take(limit) {
             let (key, key_encoding) = json_text(letter.key.as_deref());
             let (value, value_encoding) = json_text(letter.value.as_deref());
-            // Zero means that the broker reported only offsets, without times.
+            // Zero means that the time is unknown.
             let at = Some(letter.set_aside_at_ms).filter(|&ms| ms != 0);
-            rows.push(json!({
-                "shard": shard,
-                "offset": letter.offset,
-                "attempts": letter.attempts,
-                "reason": letter.reason,
-                "set_aside_at": at.map(show_time),
-                "set_aside_at_ms": at,
-                "key": key,
-                "key_encoding": key_encoding,
-                "value": value,
-                "value_encoding": value_encoding,
-            }));
+            rows.push(Row {
+                shard,
+                offset: letter.offset,
+                attempts: letter.attempts,
+                reason: letter.reason,
+                set_aside_at: at.map(show_time),
+                set_aside_at_ms: at,
+                key,
+                key_encoding,
+                value,
+                value_encoding,
+            });
         }
     }
     open.client.close().await;
     let shown = rows.len();
-    let report = Report::list("felixctl.group.dead_letters/1", FIELDS, rows);
-    app.output.report(&report)?;
+    app.output.list("felixctl.group.dead_letters/1", rows)?;
     if more {
         app.output.warn_of_more(shown as u64);
     }
@@ -136,11 +137,7 @@ enum Action {
 }
 
 async fn apply(app: &App, args: &GroupOf, offsets: &[u64], how: Action) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("shard"),
-        Field::plain("count"),
-        Field::plain("missing"),
-    ];
+    row! { struct Row { shard: u32, count: u64, missing: Vec<u64> } }
     if !offsets.is_empty() && args.shard.is_none() {
         return Err(Failure::usage(
             "--offset needs --shard, because each shard has its own offsets",
@@ -157,12 +154,15 @@ async fn apply(app: &App, args: &GroupOf, offsets: &[u64], how: Action) -> Resul
             Action::Redrive => group.redrive(shard, chosen).await,
             Action::Discard => group.discard(shard, chosen).await,
         }?;
-        rows.push(json!({"shard": shard, "count": moved.count, "missing": moved.missing}));
-        missing.extend(moved.missing);
+        missing.extend_from_slice(&moved.missing);
+        rows.push(Row {
+            shard,
+            count: moved.count,
+            missing: moved.missing,
+        });
     }
     open.client.close().await;
-    let report = Report::list("felixctl.group.letters/1", FIELDS, rows);
-    app.output.report(&report)?;
+    app.output.list("felixctl.group.letters/1", rows)?;
     match missing.first() {
         None => Ok(()),
         Some(offset) => Err(Failure::new(

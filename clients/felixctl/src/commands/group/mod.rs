@@ -4,7 +4,6 @@ mod consume;
 mod dead_letters;
 mod exec;
 mod jobs;
-mod partial;
 mod policy;
 mod print;
 mod removals;
@@ -19,20 +18,18 @@ use felix_client::{
     WorkerOptions,
 };
 use felix_model::close_matches;
-use serde::Serialize;
-use serde_json::json;
 
 use self::jobs::Switch;
-use self::partial::Partial;
 use self::removals::Removals;
 use super::connect::connect;
 use super::held::{HiddenOffsets, note_markers};
+use super::partial::Partial;
 use super::sub::reading::existing;
 use super::{App, Collection, history};
 use crate::cli::{GroupClaims, GroupCommand, GroupOf, GroupPoll as PollArgs};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, Shape};
+use crate::output::{Columns as _, Report, Shape, row};
 use crate::parse::show_duration;
 use crate::settings::Settings;
 
@@ -40,17 +37,20 @@ use crate::settings::Settings;
 const POLL_WAIT_MAX: Duration = Duration::from_secs(30);
 const POLL_RECORDS_MAX: u32 = 1_000;
 
-const STANDING_FIELDS: &[Field] = &[
-    Field::plain("group"),
-    Field::plain("shard"),
-    Field::plain("committed"),
-    Field::plain("tail"),
-    Field::plain("lag"),
-    Field::plain("in_flight"),
-    Field::plain("owed"),
-    Field::plain("dead_letters"),
-    Field::plain("paused"),
-];
+row! {
+    struct StandingRow {
+        stream: String,
+        group: String,
+        shard: u32,
+        committed: Option<u64>,
+        tail: u64,
+        lag: u64,
+        in_flight: u64,
+        owed: u64,
+        dead_letters: u64,
+        paused: bool,
+    }
+}
 
 pub(super) async fn run(app: &App, command: GroupCommand) -> Result<(), Failure> {
     match command {
@@ -221,20 +221,6 @@ fn capped(app: &App, flag: &str, time: Duration, limit: Duration) -> Duration {
     time.min(limit)
 }
 
-#[derive(Serialize)]
-struct StandingRow {
-    stream: String,
-    group: String,
-    shard: u32,
-    committed: Option<u64>,
-    tail: u64,
-    lag: u64,
-    in_flight: u64,
-    owed: u64,
-    dead_letters: u64,
-    paused: bool,
-}
-
 fn standing(
     stream: &str,
     group: &str,
@@ -265,8 +251,11 @@ async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), F
             Partial::gather(shards, |stream, shard| standings(&open, stream, shard)).await?;
         open.explain_lag(app, stream, &found.rows).await;
         open.client.close().await;
-        app.output
-            .report(&Report::list(SCHEMA, STANDING_FIELDS, &found.rows))?;
+        app.output.report(&Report::list(
+            SCHEMA,
+            &StandingRow::without(&["stream"]),
+            &found.rows,
+        ))?;
         return found.check(app.output);
     }
     let all = Collection::open(app, &open.settings, "stream").await?;
@@ -285,11 +274,9 @@ async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), F
         }
     }
     open.client.close().await;
-    let fields = [&[Field::plain("stream")], STANDING_FIELDS].concat();
     app.output
-        .report(&Report::list(SCHEMA, &fields, &found.rows))?;
-    found.warn(app.output);
-    Ok(())
+        .report(&Report::list(SCHEMA, StandingRow::FIELDS, &found.rows))?;
+    found.check(app.output)
 }
 
 async fn standings(open: &Open, stream: &str, shard: u32) -> Result<Vec<StandingRow>, Failure> {
@@ -308,6 +295,10 @@ async fn permitted_standings(
     shard: u32,
 ) -> Result<Vec<StandingRow>, Failure> {
     match standings(open, stream, shard).await {
+        // A quota on connections says nothing about the caller's rights.
+        Err(failure) if matches!(failure.code.as_deref(), Some("overloaded" | "unreachable")) => {
+            Err(failure)
+        }
         Err(failure) if matches!(failure.exit, Exit::Refused | Exit::NotFound) => Ok(Vec::new()),
         found => found,
     }
@@ -328,7 +319,11 @@ async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
     .await?;
     open.explain_lag(app, &args.stream, &found.rows).await;
     open.client.close().await;
-    let report = Report::list("felixctl.group.describe/1", STANDING_FIELDS, &found.rows);
+    let report = Report::list(
+        "felixctl.group.describe/1",
+        &StandingRow::without(&["stream"]),
+        &found.rows,
+    );
     app.output.report(&report)?;
     found.check(app.output)
 }
@@ -343,7 +338,7 @@ fn warn_of_creation(app: &App, group: &str, unknown: &Failure) {
 }
 
 async fn delete(app: &App, args: &GroupOf, force: bool, yes: bool) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[Field::plain("shard"), Field::plain("existed")];
+    row! { struct Row { shard: u32, existed: bool } }
     let what = format!(
         "group {} of {}, its position and dead letters. A worker that starts later repeats every finished job",
         args.group, args.stream
@@ -358,11 +353,10 @@ async fn delete(app: &App, args: &GroupOf, force: bool, yes: bool) -> Result<(),
             false => group.delete(shard).await,
         };
         let existed = deleted.map_err(not_deleted)?;
-        rows.push(json!({"shard": shard, "existed": existed}));
+        rows.push(Row { shard, existed });
     }
     open.client.close().await;
-    let report = Report::list("felixctl.group.delete/1", FIELDS, rows);
-    Ok(app.output.report(&report)?)
+    Ok(app.output.list("felixctl.group.delete/1", rows)?)
 }
 
 fn not_deleted(failed: CallFailed) -> Failure {
@@ -465,7 +459,7 @@ enum Settle {
 
 /// Acknowledges records, returns them for redelivery, or extends their claims.
 async fn settle(app: &App, args: &GroupClaims, how: Settle) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[Field::plain("settled")];
+    row! { struct Row { settled: usize } }
     let claims: Vec<Claim> = args
         .records
         .iter()
@@ -493,9 +487,9 @@ async fn settle(app: &App, args: &GroupClaims, how: Settle) -> Result<(), Failur
     all_settled(&unsettled)?;
     let settled = claims.len();
     if app.output.is_json() {
-        let report = json!({"settled": settled});
-        let report = Report::one("felixctl.group.settled/1", FIELDS, &report);
-        return Ok(app.output.report(&report)?);
+        return Ok(app
+            .output
+            .one("felixctl.group.settled/1", &Row { settled })?);
     }
     Ok(app.output.say(&format!("{settled} {word}"))?)
 }

@@ -47,19 +47,24 @@ impl<T> Partial<T> {
         Ok(Self { rows, missing })
     }
 
-    /// Names each missing shard in a warning.
-    pub(super) fn warn(&self, output: Output) {
+    /// Like [`Self::gather`], for the first `count` shards of one stream.
+    pub(super) async fn of_stream<F: Future<Output = Result<Vec<T>, Failure>>>(
+        stream: &str,
+        count: u32,
+        ask: impl Fn(u32) -> F,
+    ) -> Result<Self, Failure> {
+        let shards = (0..count).map(|shard| (stream, shard)).collect();
+        Self::gather(shards, |_, shard| ask(shard)).await
+    }
+
+    /// Names each missing shard in a warning, and then fails, because a script would take a part for the whole.
+    pub(super) fn check(mut self, output: Output) -> Result<(), Failure> {
         for (shard, failure) in &self.missing {
             output.warn(&format!(
                 "{shard} is missing from the list: {}",
                 failure.message
             ));
         }
-    }
-
-    /// Like [`Self::warn`], and then fails if a shard is missing, because a script would take a part for the whole.
-    pub(super) fn check(mut self, output: Output) -> Result<(), Failure> {
-        self.warn(output);
         self.missing
             .pop()
             .map_or(Ok(()), |(_, failure)| Err(failure))
