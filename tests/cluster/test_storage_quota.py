@@ -31,6 +31,7 @@ MEMORY_MAX = 512 * MIB
 # The quota of connections, and all relays of a broker.
 CONNECTIONS, RELAYS = 20, 256
 INVALID_TRANSACTION_TIMEOUT = 50
+REFUSED = 4
 # Each of these commands stores its standard input.
 WRITES = {
     "records": ["pub", "held"],
@@ -51,7 +52,10 @@ def through_follower(cluster, stream):
 
 def is_refused(cluster, *command, stdin=""):
     done = cluster.attempt(*command, stdin=stdin, timeout="3s")
-    return done.returncode != 0 and "storage_bytes" in done.stderr
+    if done.returncode == 0 or "storage_bytes" not in done.stderr:
+        return False
+    assert done.returncode == REFUSED, done
+    return True
 
 
 def fill(cluster, kind):
@@ -194,7 +198,7 @@ def test_past_the_quota_tombstones_still_shrink_a_compacted_stream(cluster):
 def test_no_way_of_creating_shards_passes_their_quota(cluster):
     def refusal(*command):
         failure = json.loads(cluster.attempt(*command, "--json").stderr.splitlines()[-1])
-        assert failure["exit"] == 4
+        assert failure["exit"] == REFUSED
         return failure["code"]
 
     cluster.run("namespace", "create", "small")

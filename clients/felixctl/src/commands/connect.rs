@@ -124,7 +124,7 @@ pub(crate) async fn builder(
             read_token(&file)?;
             builder.token_provider(move || {
                 let read = read_token(&file).map(|token| token.reveal().to_owned());
-                async move { read.map_err(|failure| failure.message) }
+                async move { read }
             })
         }
         Tokens::Renewed(source) => {
@@ -139,8 +139,7 @@ pub(crate) async fn builder(
                         Some(token) => Ok(token),
                         None => source.next_token().await,
                     };
-                    let token = token.map_err(|failure| failure.message)?;
-                    Ok::<_, String>(token.reveal().to_owned())
+                    Ok::<_, Failure>(token?.reveal().to_owned())
                 }
             })
         }
@@ -159,7 +158,7 @@ fn is_over_quota(error: &Error) -> bool {
     let mut reasons = attempts
         .filter_map(|it| it.reason.as_deref())
         .chain(error.reason());
-    reasons.any(|reason| reason == "quota_exceeded")
+    reasons.any(|reason| matches!(reason, "quota_exceeded" | "tenant_quota"))
 }
 
 /// Whether a broker gave no answer at all, as when a firewall drops its packets.
@@ -245,6 +244,7 @@ fn exit_of(error: &Error) -> Exit {
         | "too_large"
         | "invalid_request" => Exit::Refused,
         "offset_mismatch" | "version_mismatch" | "stale_claim" => Exit::Conflict,
+        "unreachable" | "overloaded" if is_over_quota(error) => Exit::Refused,
         "unreachable" => Exit::Unavailable,
         _ if error.retry().is_safe() => Exit::Unavailable,
         _ => Exit::Failed,
