@@ -1,4 +1,4 @@
-/** Judges brokers and shards from the control plane's JSON. Optional fields are absent from older control planes. */
+/** Judges brokers and shards from the control plane's JSON. */
 
 import { plural } from "./format.js";
 import type { BrokerItem, ClusterShard, MemberItem } from "./types.js";

@@ -181,8 +181,7 @@ export type Cluster = {
   brokers: BrokerItem[];
   /** The members of the control plane, or null if the caller may not see them. */
   members: MemberItem[] | null;
-  /** Null if the control plane does not list them. */
-  moves: MoveList | null;
+  moves: MoveList;
   shards: ClusterShard[];
 };
 

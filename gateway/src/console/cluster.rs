@@ -26,9 +26,7 @@ pub(super) struct Cluster {
     /// The members of the control plane, or null if the caller may not see them.
     #[schema(required)]
     members: Option<Vec<MemberItem>>,
-    /// Null if the control plane does not list them.
-    #[schema(required)]
-    moves: Option<MoveList>,
+    moves: MoveList,
 }
 
 /// The brokers, the control plane's members, and the shards that have a problem.
@@ -94,10 +92,8 @@ struct Replicated<'a> {
 /// Returns the control plane's lists, with the followers of each shard whose leader answers in time.
 pub(super) async fn show(caller: Caller) -> Result<Json<Cluster>, Refusal> {
     let api = caller.api().await?;
-    let (brokers, shards, members) =
-        tokio::try_join!(api.brokers(), api.assignments(), members(&api))?;
-    // Older control planes have no such route.
-    let moves = api.moves().await.ok();
+    let (brokers, shards, members, moves) =
+        tokio::try_join!(api.brokers(), api.assignments(), members(&api), api.moves())?;
     let mut followers = measure_lag(&caller, &brokers, &shards).await;
     let shards = shards
         .into_iter()
@@ -119,12 +115,11 @@ pub(super) async fn health(caller: Caller) -> Result<Json<Health>, Refusal> {
     let api = caller.api().await?;
     let (brokers, mut shards, members) =
         tokio::try_join!(api.brokers(), api.assignments(), members(&api))?;
-    // An older control plane reports no health, so the page judges all of its shards.
     shards.retain(|shard| {
         shard
             .health
             .as_ref()
-            .is_none_or(|health| health.problem.is_some())
+            .is_some_and(|health| health.problem.is_some())
     });
     Ok(Json(Health {
         brokers,

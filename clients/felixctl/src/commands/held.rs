@@ -49,8 +49,7 @@ impl HiddenOffsets {
                     held.shards.insert(shard, listed.stable..listed.committed);
                 }
                 Err(failed) if failed.retry().is_safe() => held.failed = Some(failed),
-                // Ignore other errors: an older broker has no transactions, and a token limited to one group may lack
-                // the right to list producers.
+                // A token that is limited to one group may lack the right to list producers.
                 Err(_) => {}
             }
         }

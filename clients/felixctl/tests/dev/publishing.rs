@@ -168,11 +168,11 @@ fn an_export_imports_with_its_nulls_headers_timestamps_and_shards() {
 }
 
 #[test]
-fn idempotent_records_keep_their_headers_and_null_values() {
+fn idempotent_records_keep_their_headers_timestamps_and_null_values() {
     let node = Node::cluster();
     node.sh("stream create s").ok();
     node.sh("pub s one --idempotent -H source=web").ok();
-    let line = r#"{"key":"k","value":null,"headers":[{"name":"a","value":"b"}]}"#;
+    let line = r#"{"key":"k","value":null,"timestamp_ms":1700000000000,"headers":[{"name":"a","value":"b"}]}"#;
     node.feed("pub s --idempotent --ndjson", format!("{line}\n"))
         .ok();
     let read = node.ok(&["read", "s", "--json"]);
@@ -184,6 +184,28 @@ fn idempotent_records_keep_their_headers_and_null_values() {
     assert_eq!(records[0]["headers"][0]["value"], "web");
     assert_eq!(records[1]["headers"][0]["value"], "b");
     assert_eq!(records[1]["value"], Value::Null);
+    assert_eq!(records[1]["timestamp_ms"], 1_700_000_000_000_i64);
+}
+
+#[test]
+fn idempotent_records_with_different_keys_keep_their_keys_and_shards() {
+    let node = Node::cluster();
+    let line = |number| format!("{{\"key\":\"k{number}\",\"value\":\"{number}\"}}\n");
+    let input: String = (0..50).map(line).collect();
+    let [plain, idempotent] = [("a", ""), ("b", "--idempotent")].map(|(stream, flag)| {
+        node.sh(&format!("stream create {stream} --shards 3")).ok();
+        node.feed(&format!("pub {stream} --ndjson {flag}"), &input)
+            .ok();
+        let read = node.ok(&["read", stream, "--json"]);
+        let mut places = Vec::from_iter(read.lines().map(|line| {
+            let record: Value = serde_json::from_str(line).unwrap();
+            ["key", "value", "shard"].map(|field| record[field].to_string())
+        }));
+        places.sort();
+        places
+    });
+    assert_eq!(plain.len(), 50);
+    assert_eq!(idempotent, plain);
 }
 
 #[test]

@@ -27,7 +27,7 @@ async function show({ root, signal }) {
         shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)) || Number(isOwn(b)) - Number(isOwn(a)));
         shardCard.classList.toggle("hidden", brokers.length === 0);
         if (brokers.length === 0)
-            return fill(top, empty("This is a standalone broker", ["It has no replicas. To try a cluster, run ", h("code", {}, "felixctl dev --nodes 3"), "."]));
+            return fill(top, empty("No broker has registered", ["Start one, or run ", h("code", {}, "felixctl doctor"), "."]));
         fill(top, verdict(now), numbers(brokers, shards), card("Brokers", brokerTable(brokers)), memberTable(now.members), moves(now));
         drawShards();
     });
@@ -61,7 +61,7 @@ function memberTable(members) {
     return card("Control plane", rows);
 }
 function moves({ moves: all }) {
-    if (all === null || (all.items.length === 0 && !all.paused))
+    if (all.items.length === 0 && !all.paused)
         return null;
     const rows = table([
         { name: "Stream or cache", kind: "wide", cell: name },

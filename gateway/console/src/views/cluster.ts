@@ -33,7 +33,7 @@ async function show({ root, signal }: Context): Promise<void> {
     const brokers = now.brokers.filter((broker) => !isRemoved(broker));
     shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)) || Number(isOwn(b)) - Number(isOwn(a)));
     shardCard.classList.toggle("hidden", brokers.length === 0);
-    if (brokers.length === 0) return fill(top, empty("This is a standalone broker", ["It has no replicas. To try a cluster, run ", h("code", {}, "felixctl dev --nodes 3"), "."]));
+    if (brokers.length === 0) return fill(top, empty("No broker has registered", ["Start one, or run ", h("code", {}, "felixctl doctor"), "."]));
     fill(top, verdict(now), numbers(brokers, shards), card("Brokers", brokerTable(brokers)), memberTable(now.members), moves(now));
     drawShards();
   });
@@ -84,7 +84,7 @@ function memberTable(members: Member[] | null): Child {
 }
 
 function moves({ moves: all }: Cluster): Child {
-  if (all === null || (all.items.length === 0 && !all.paused)) return null;
+  if (all.items.length === 0 && !all.paused) return null;
   const rows = table<MoveItem>(
     [
       { name: "Stream or cache", kind: "wide", cell: name },

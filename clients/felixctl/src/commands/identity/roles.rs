@@ -165,15 +165,7 @@ impl Roles {
             }
         }
         for action in on_ids {
-            // An older control plane refuses this rule, and so does a cluster before `cluster finalize`.
-            let object = format!("transaction:{tenant}/*");
-            if let Err(failure) = add(object.clone(), action).await {
-                output.warn(&format!(
-                    "{role} cannot use transactions yet: {}. Allow them later with \
-                     `felixctl rbac policy add {role} '{object}' {action}`",
-                    failure.message
-                ));
-            }
+            add(format!("transaction:{tenant}/*"), action).await?;
         }
         Ok(())
     }

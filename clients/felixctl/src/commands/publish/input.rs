@@ -222,10 +222,8 @@ impl Parser {
         if self.args.is_scheduled() && record.value.is_none() {
             return Err(self.refuse("--at and --in cannot carry a null value"));
         }
-        // An idempotent record with a timestamp needs a record batch, which older brokers refuse.
-        let drops_timestamps = self.args.idempotent || self.args.is_scheduled();
-        if drops_timestamps && record.timestamp_ms.take().is_some() {
-            self.warn("timestamps are not kept with --idempotent, --at or --in");
+        if self.args.is_scheduled() && record.timestamp_ms.take().is_some() {
+            self.warn("timestamps are not kept with --at or --in");
         }
         Ok(record)
     }

@@ -105,27 +105,20 @@ impl Sender {
         })
     }
 
-    /// Groups lines into batches. A plain publisher gets one batch per shard, so that resending a refused batch cannot
-    /// reorder the shard's records. An idempotent producer gets a new batch whenever the key changes, because older
-    /// brokers accept only one key per batch. That is safe, because the producer keeps its batches in order.
+    /// Groups lines into one batch per shard, so that resending a refused batch cannot reorder the shard's records.
+    /// Scheduled records are sent one by one.
     pub(super) fn batches(&self, lines: Vec<Line>, router: Router) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
         let mut newest: BTreeMap<u32, usize> = BTreeMap::new();
         for line in lines {
             let shard = router.shard(&line.record);
-            if let Some(batch) = newest.get(&shard).and_then(|at| batches.get_mut(*at)) {
-                let same_key = batch
-                    .lines
-                    .last()
-                    .is_some_and(|last| last.record.key == line.record.key);
-                if matches!(
-                    (self, same_key),
-                    (Self::Plain(_), _) | (Self::Idempotent(_), true)
-                ) {
-                    batch.explicit |= !same_key;
-                    batch.lines.push(line);
-                    continue;
-                }
+            if !matches!(self, Self::Scheduled(..))
+                && let Some(batch) = newest.get(&shard).and_then(|at| batches.get_mut(*at))
+            {
+                let last = batch.lines.last();
+                batch.explicit |= last.is_none_or(|last| last.record.key != line.record.key);
+                batch.lines.push(line);
+                continue;
             }
             newest.insert(shard, batches.len());
             let explicit = shard != router.by_key(&line.record) || router.spreads(&line.record);
