@@ -49,13 +49,6 @@ impl Permission {
         fits(action, Shape::from(&object))?;
         Ok(Self { action, object })
     }
-
-    /// Whether the action or the object is about transactions. Older releases cannot parse either.
-    #[must_use]
-    pub const fn names_transactions(&self) -> bool {
-        matches!(self.action, Action::TransactionUse)
-            || matches!(self.object, Object::Transaction { .. })
-    }
 }
 
 /// A borrowed [`Permission`] that sorts the same way.

@@ -28,7 +28,6 @@ HOST_ROUTES = [
     ("/v1/key-holder", {"process": "", "from": "10.0.0.2"}, set()),
     ("/v1/key-claim", {"process": "", "signature": []}, set()),
     ("/v1/self-check", None, None),
-    ("/v1/certificate", REPORT["public_key"], {"broker"}),
     ("/v1/report", REPORT, {"broker"}),
     ("/v1/status", None, VIEW),
     ("/v1/invitations", {"ttl_seconds": 1, "role": "broker"}, {"operator", "admin"}),

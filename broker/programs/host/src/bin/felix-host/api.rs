@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{ConnectInfo, DefaultBodyLimit, FromRef, FromRequestParts, Request, State};
+use axum::http::header;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use axum::routing::{get, post};
@@ -22,9 +22,9 @@ use felix_model::{NodeId, Remedy};
 use serde::Deserialize;
 
 use crate::archive;
-use crate::certificates::{self, PublicKey};
+use crate::certificates::{self};
 use crate::challenge::Proof;
-use crate::client::{call, send};
+use crate::client::call;
 use crate::disk::DiskTest;
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
@@ -119,7 +119,6 @@ pub(crate) fn router(host: Arc<Host>) -> Router {
         .route("/v1/challenge", post(challenge))
         .route("/v1/sign-in", post(sign_in))
         .route("/v1/key-holder", post(key_holder))
-        .route("/v1/certificate", post(renew))
         .route("/v1/report", post(report))
         .route("/v1/status", get(status))
         .route("/v1/invitations", post(invite))
@@ -199,19 +198,6 @@ impl Caller {
                 let from = from.map(tracing::field::display);
                 tracing::info!(principal, from, ?operation, target, "a request was allowed");
                 Ok(())
-            }
-            // Members of older releases lack this route, so check the token on another route instead. For an audited
-            // operation, list the members, which needs `node.manage`.
-            Err(failure)
-                if failure.status == StatusCode::NOT_FOUND
-                    && operation != HostOperation::Upload =>
-            {
-                let path = match is_audited {
-                    true => "/v1/controlplane/members",
-                    false => "/v1/nodes?limit=1",
-                };
-                let request = host.http.get(url(path)).bearer_auth(&self.token);
-                send(request).await.map(drop)
             }
             outcome => outcome.map(drop),
         }
@@ -352,16 +338,6 @@ async fn key_holder(
         return Err(Failure::refused("forbidden", message));
     }
     host.guard.check_holder(holder).await
-}
-
-/// Serves the route through which hosts of older releases renew their certificates.
-async fn renew(
-    State(host): State<Arc<Host>>,
-    caller: Caller,
-    Json(key): Json<PublicKey>,
-) -> Result<Json<String>, Failure> {
-    let name = caller.broker(&host)?;
-    host.member()?.renew(&name, &key).map(Json)
 }
 
 async fn report(

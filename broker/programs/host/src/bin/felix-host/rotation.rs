@@ -78,12 +78,6 @@ impl Member {
         Ok(Some(Renewal { terms, certificate }))
     }
 
-    /// Issues a new certificate to a host that runs an older release.
-    pub(crate) fn renew(&self, name: &NodeId, key: &PublicKey) -> Result<String, Failure> {
-        let address = self.address_of_broker(&self.authority().catalogue(), name)?;
-        self.terms()?.issue(&self.home, key, &address, None)
-    }
-
     /// The shared names, the authorities, and the hosts that have yet to act on the last change.
     pub(crate) async fn describe_certificates(&self) -> Result<CertificateStatus, Failure> {
         let catalogue = self.catalogue().await?;

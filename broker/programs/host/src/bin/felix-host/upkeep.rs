@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use felix_controlplane_client::Held;
 use felix_process::tls::RELOAD_INTERVAL;
 use felix_process::unix_time;
-use reqwest::StatusCode;
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
@@ -134,20 +133,9 @@ async fn report_to(
     token: &Held,
     report: &Report,
 ) -> Result<Option<Renewal>, Failure> {
-    let post = |path| {
-        let request = host.http.post(member.url(port::HOST, path));
-        request.bearer_auth(token.token()).timeout(REPORT_TIME)
-    };
-    match call(post("/v1/report").json(report)).await {
-        // The member runs an older release.
-        Err(failure) if failure.status == StatusCode::NOT_FOUND && report.renew => {
-            let certificate = call(post("/v1/certificate").json(&report.public_key)).await?;
-            let terms = Terms::saved(&host.home)?;
-            Ok(Some(Renewal { terms, certificate }))
-        }
-        Err(failure) if failure.status == StatusCode::NOT_FOUND => Ok(None),
-        outcome => outcome,
-    }
+    let request = host.http.post(member.url(port::HOST, "/v1/report"));
+    let request = request.bearer_auth(token.token()).timeout(REPORT_TIME);
+    call(request.json(report)).await
 }
 
 /// Keeps a member's broker signed in, shuts removed hosts out, and migrates the cluster once that is allowed.

@@ -72,11 +72,7 @@ pub(super) async fn update_readiness(
             sleep(INTERVAL).await;
             continue;
         }
-        let outcome = match obstacle(&host, &token, has_caught_up).await {
-            // A control plane of an older release has no health report.
-            Err(failure) if failure.status == StatusCode::NOT_FOUND => Ok(None),
-            outcome => outcome,
-        };
+        let outcome = obstacle(&host, &token, has_caught_up).await;
         if let Ok(obstacle) = outcome {
             is_ready.store(obstacle.is_none(), Ordering::Relaxed);
             has_caught_up |= obstacle.is_none();

@@ -66,7 +66,7 @@ impl Pod {
 async fn check_can_stop(host: &Host, token: &Held) -> Result<(), Failure> {
     let path = format!("/v1/nodes/{}/can-stop", host.settings.name);
     let answer: Value = match get_json(host, token, &path).await {
-        // The broker was removed, or the control plane runs an older release.
+        // The broker was removed.
         Err(failure) if failure.status == StatusCode::NOT_FOUND => return Ok(()),
         answer => answer?,
     };
