@@ -16,13 +16,22 @@ CHANGED = (
     # A template stores no number of copies unless one was chosen.
     "[1] namespace template show rooms: $.caches[].replication_factor",
     "[1] namespace template show rooms: $.streams[].replication_factor",
+    # Settings without an effect.
+    "broker pub_ingress_wait",
+    "broker pub_workers_per_conn",
+    "broker quorum_reads",
+    "broker subscriber_lane_shard",
+    "broker subscriber_queue_capacity",
+    "broker subscriber_writer_lanes",
 )
+NO_LONGER_SENT = "may be old_release"
 
 
 @pytest.mark.parametrize("interface", INTERFACES)
 def test_everything_released_is_still_there_and_requires_nothing_new(interface):
     released = (LAST_RELEASE.folder / f"{interface}.txt").read_text().splitlines()
-    found = breaks({line for line in released if not line.startswith(CHANGED)}, set(INTERFACES[interface]()))
+    kept = {line for line in released if not line.startswith(CHANGED) and not line.endswith(NO_LONGER_SENT)}
+    found = breaks(kept, set(INTERFACES[interface]()))
     assert not found, "\n".join(found)
 
 

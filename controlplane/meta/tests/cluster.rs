@@ -41,6 +41,23 @@ fn without_brokers_nothing_is_assigned_and_older_builds_can_follow() {
 }
 
 #[test]
+fn a_broker_on_another_machine_cannot_join_one_that_listens_only_on_loopback() {
+    let at = |n, address: &str| BrokerSpec {
+        peer_addr: address.into(),
+        ..broker(n)
+    };
+    let mut world = World::new(0);
+    world.register(at(1, "127.0.0.1:40000")).unwrap();
+    let refused = world
+        .register(at(2, "10.0.0.2:5001"))
+        .unwrap_err()
+        .to_string();
+    assert!(refused.contains("peer_listen"), "{refused}");
+    world.register(at(1, "10.0.0.1:5001")).unwrap();
+    world.register(at(2, "10.0.0.2:5001")).unwrap();
+}
+
+#[test]
 fn replicas_are_spread_over_zones_and_brokers() {
     let mut world = World::new(6);
     world.create("s", 600, 3).unwrap();
@@ -382,6 +399,13 @@ impl World {
             .shards
             .clone()
     }
+}
+
+/// How a broker of release 55996a6f registers.
+fn last_release(n: u32) -> felix_meta::Registration {
+    let mut registration = felix_meta::Registration::from(broker(n));
+    registration.features.remove(felix_meta::SAFE_DEFAULTS);
+    registration
 }
 
 fn broker(n: u32) -> BrokerSpec {

@@ -1,6 +1,6 @@
 //! The number of copies of new streams, and their placement.
 
-use felix_meta::{Observed, Registration};
+use felix_meta::Observed;
 
 use super::*;
 
@@ -26,11 +26,9 @@ fn copies_that_nobody_chose_rise_to_three_as_brokers_join() {
 #[test]
 fn no_new_field_is_stored_before_the_upgrade_is_finalized() {
     let mut world = World::new(0);
-    let old = Registration {
-        features: [].into(),
-        ..broker(1).into()
-    };
-    world.cluster(ClusterCommand::Register(old)).unwrap();
+    world
+        .cluster(ClusterCommand::Register(last_release(1)))
+        .unwrap();
     world.run(&create("s")).unwrap();
     assert!(!world.0.stream("t", "ns", "s").unwrap().gains_copies);
 }

@@ -1,6 +1,6 @@
 //! Tests the rules for the history store and for the streams that use it.
 
-use felix_meta::{Cleanup, HistoryCommand, HistoryStore, Registration, Retention, TRANSACTIONS};
+use felix_meta::{Cleanup, HistoryCommand, HistoryStore};
 
 use super::*;
 
@@ -13,28 +13,6 @@ fn history_needs_a_store_and_a_durable_stream() {
     set(&mut world, "/store").unwrap();
     assert_refused(turn(&mut world, "memory", true), "durable");
     turn(&mut world, "s", true).unwrap();
-}
-
-#[test]
-fn an_old_cluster_stores_nothing_about_history() {
-    let mut world = World::new(0);
-    let mut registration = Registration::from(broker(1));
-    registration.features.remove(TRANSACTIONS);
-    world
-        .cluster(ClusterCommand::Register(registration))
-        .unwrap();
-    world.create("s", 1, 1).unwrap();
-    assert_refused(set(&mut world, "/store"), "cluster finalize");
-    let patch = StreamPatch {
-        local_retention: Some(Retention {
-            max_age_seconds: Some(60),
-            max_size_bytes: None,
-        }),
-        ..StreamPatch::default()
-    };
-    assert_refused(update(&mut world, "s", patch), "cluster finalize");
-    let snapshot = serde_json::to_string(&world.0).unwrap();
-    assert!(!snapshot.contains("history") && !snapshot.contains("remote"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Moves, drains, removals and rebalancing, with leaders that do what their assignments ask.
 
-use felix_meta::{BrokerMode, ClusterConflict, MoveReason, Registration};
+use felix_meta::{BrokerMode, ClusterConflict, MoveReason};
 
 use super::*;
 
@@ -330,28 +330,19 @@ fn a_rebalance_evens_out_bytes_and_leaves_memory_streams_alone() {
 }
 
 #[test]
-fn moves_need_the_feature_on_every_broker_and_then_older_brokers_are_refused() {
-    let old = |n| {
-        ClusterCommand::Register(Registration {
-            features: [].into(),
-            ..broker(n).into()
-        })
-    };
-    let finalize = ClusterCommand::Finalize(felix_meta::FEATURES.map(String::from).into());
+fn a_feature_waits_for_every_broker_and_then_older_brokers_are_refused() {
+    let old = |n| ClusterCommand::Register(last_release(n));
+    let finalize = ClusterCommand::Finalize(felix_meta::features());
     let mut world = World::new(0);
     world.cluster(old(1)).unwrap();
     world.register(broker(2)).unwrap();
     world.cluster(finalize.clone()).unwrap();
-    assert_eq!(
-        world.set_mode(1, BrokerMode::Draining),
-        Err(ClusterConflict::NotFinalized("shard_moves").into())
-    );
+    assert!(world.0.cluster().awaits_finalize(felix_meta::SAFE_DEFAULTS));
     world.register(broker(1)).unwrap();
     world.cluster(finalize).unwrap();
-    world.set_mode(1, BrokerMode::Draining).unwrap();
     assert_eq!(
         world.cluster(old(3)),
-        Err(ClusterConflict::BrokerTooOld("compaction_stubs".into()).into())
+        Err(ClusterConflict::BrokerTooOld("safe_defaults".into()).into())
     );
 }
 

@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use felix_meta::backup::RestorePlan;
-use felix_meta::{
-    BrokerMode, HOLD_AFTER_RESTORE_MS, Registration, ResourceRecord, RestoreCommand,
-    STREAM_RESTORE, StreamRecord,
-};
+use felix_meta::{BrokerMode, HOLD_AFTER_RESTORE_MS, ResourceRecord, RestoreCommand, StreamRecord};
 use felix_model::Incarnation;
 
 use super::*;
@@ -92,17 +89,6 @@ fn a_target_that_gave_up_a_shard_does_not_finish() {
         ))
         .unwrap();
     assert_refused(finish(&mut world, incarnation, 3), "lost a shard");
-}
-
-#[test]
-fn a_restore_waits_for_the_upgrade_to_be_finalized() {
-    let mut world = World::new(0);
-    let mut registration = Registration::from(broker(1));
-    registration.features.remove(STREAM_RESTORE);
-    world
-        .cluster(ClusterCommand::Register(registration))
-        .unwrap();
-    assert_refused(begin(&mut world), "cluster finalize");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests when and where the internal stream `_transactions` is placed.
 
-use felix_meta::{BrokerMode, FEATURES, Registration, TRANSACTIONS};
+use felix_meta::{ClusterConflict, Event, SAFE_DEFAULTS};
 
 use super::*;
 
@@ -21,7 +21,6 @@ fn a_standalone_broker_keeps_its_transactions_when_it_founds_a_cluster() {
     let mut world = World::new(0);
     world.create("s", 1, 1).unwrap();
     (1..=2).for_each(|n| world.register(broker(n)).unwrap());
-    assert!(!world.0.cluster().awaits_finalize(TRANSACTIONS));
     let founder = BrokerSpec {
         standalone_data: true,
         ..broker(3)
@@ -31,39 +30,8 @@ fn a_standalone_broker_keeps_its_transactions_when_it_founds_a_cluster() {
 }
 
 #[test]
-fn the_catalogue_does_not_name_transactions_while_a_broker_is_old() {
-    let mut world = old_cluster(3);
-    (1..=2).for_each(|n| world.register(broker(n)).unwrap());
-    world.down(3);
-    finalize(&mut world);
-    world.settle();
-    assert!(world.0.cluster().awaits_finalize(TRANSACTIONS));
-    let snapshot = serde_json::to_string(&world.0).unwrap();
-    assert!(!snapshot.contains("_transactions"), "{snapshot}");
-}
-
-#[test]
-fn a_stream_cannot_spread_records_without_a_key_before_finalize() {
-    let mut world = old_cluster(3);
-    let create = Command::CreateResources {
-        tenant_id: "t".parse().unwrap(),
-        namespace: "ns".parse().unwrap(),
-        streams: vec![StreamSpec {
-            spread_keyless: Some(true),
-            ..StreamSpec::new("jobs".parse().unwrap())
-        }],
-        caches: vec![],
-    };
-    let refused = world.run(&create).unwrap_err().to_string();
-    assert!(refused.contains("cluster finalize"), "{refused}");
-    (1..=3).for_each(|n| world.register(broker(n)).unwrap());
-    finalize(&mut world);
-    world.run(&create).unwrap();
-}
-
-#[test]
-fn a_stream_remembers_the_first_shard_that_was_added_after_finalize() {
-    let mut world = old_cluster(3);
+fn a_stream_remembers_the_first_shard_that_was_added() {
+    let mut world = World::new(3);
     let id = StreamId::new("t", "ns", "jobs").unwrap();
     let create = Command::CreateResources {
         tenant_id: id.tenant.clone(),
@@ -82,44 +50,28 @@ fn a_stream_remembers_the_first_shard_that_was_added_after_finalize() {
         world.run(&update).unwrap();
         world.0.stream("t", "ns", "jobs").unwrap().first_added_shard
     };
-    assert_eq!(grow(&mut world, 2), None);
-    (1..=3).for_each(|n| world.register(broker(n)).unwrap());
-    finalize(&mut world);
-    assert_eq!(grow(&mut world, 2), None);
-    assert_eq!(grow(&mut world, 3), Some(2));
-    assert_eq!(grow(&mut world, 5), Some(2));
+    assert_eq!(grow(&mut world, 1), None);
+    assert_eq!(grow(&mut world, 3), Some(1));
+    assert_eq!(grow(&mut world, 5), Some(1));
 }
 
 #[test]
-fn finalize_spreads_transactions_over_the_brokers_that_outlived_the_founder() {
-    let mut world = old_cluster(4);
-    world.set_mode(1, BrokerMode::Removed).unwrap();
-    world.settle();
-    world.down(1);
-    (2..=4).for_each(|n| world.register(broker(n)).unwrap());
-    world.settle();
-    assert_eq!(world.0.cluster().placement(&transactions()), None);
-
-    finalize(&mut world);
-    let shards = shards(&world);
-    for shard in &shards {
-        assert_eq!(*shard, assignment(1, shard.leader.0, &[2, 3, 4], &[]));
-    }
-    for id in 2..=4 {
-        let led = shards.iter().filter(|shard| shard.leader.0 == id).count();
-        assert!((5..=6).contains(&led), "broker {id} leads {led}");
-    }
-}
-
-#[test]
-fn transactions_get_as_many_copies_as_groups_in_a_cluster_that_has_shrunk() {
+fn a_ledger_from_before_transactions_gets_them_without_finalize() {
     let mut world = old_cluster(3);
-    world.set_mode(3, BrokerMode::Removed).unwrap();
-    world.settle();
-    (1..=2).for_each(|n| world.register(broker(n)).unwrap());
-    finalize(&mut world);
+    assert_eq!(world.0.cluster().placement(&transactions()), None);
+    (1..=3).for_each(|n| world.register(broker(n)).unwrap());
     let sets = shards(&world).into_iter().map(|shard| shard.replicas);
-    assert_eq!(Vec::from_iter(sets), vec![ids(&[1, 2]); 16]);
+    assert_eq!(Vec::from_iter(sets), vec![ids(&[1, 2, 3]); 16]);
+    assert!(world.0.cluster().awaits_finalize(SAFE_DEFAULTS));
+}
+
+#[test]
+fn a_broker_from_before_the_last_release_cannot_join_even_its_own_old_cluster() {
+    let mut world = old_cluster(3);
+    let mut registration = last_release(1);
+    registration.features.remove("write_series");
+    let refused = world.cluster(ClusterCommand::Register(registration));
+    assert_eq!(refused, Err(ClusterConflict::ReleaseTooOld.into()));
 }
 
 #[test]
@@ -146,24 +98,26 @@ fn the_loss_of_a_shard_of_transactions_can_be_accepted() {
     assert_eq!(shard.loss_at_ms, Some(TimeMs(7)));
 }
 
-/// A cluster whose brokers have every feature but transactions.
+/// A cluster as the first release with clusters stored it: without features, and without `_transactions`.
 fn old_cluster(brokers: u32) -> World {
     let mut world = World::new(0);
     for n in 1..=brokers {
-        let mut registration = Registration::from(broker(n));
-        registration.features.remove(TRANSACTIONS);
+        let register = Command::Cluster(ClusterCommand::Register(broker(n).into()));
+        let Decision::Change(mut event) = world.0.decide(&register).unwrap() else {
+            continue;
+        };
+        if let Event::BrokerRegistered {
+            broker, assigned, ..
+        } = &mut event
+        {
+            broker.features.clear();
+            assigned.retain(|it| it.resource != transactions());
+        }
         world
-            .cluster(ClusterCommand::Register(registration))
-            .unwrap();
+            .0
+            .apply_entry(&Entry::new(world.0.revision().next(), TimeMs(0), event));
     }
-    world.settle();
     world
-}
-
-fn finalize(world: &mut World) {
-    let features = FEATURES.map(String::from).into();
-    world.cluster(ClusterCommand::Finalize(features)).unwrap();
-    world.cluster(ClusterCommand::Repair).unwrap();
 }
 
 fn shards(world: &World) -> Vec<Assignment> {
