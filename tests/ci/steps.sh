@@ -93,7 +93,7 @@ step long-browser-moves  long  first    60 'programs identity typescript chromiu
 # Other tests again, while servers scramble their messages.
 step long-scrambled-rust long  first    30 'programs nextest' scrambled scrambled_rust_tests
 step long-scrambled-python long first   60 "$python_tools" scrambled python_tests 2 'not long and not cargo' \
-  cluster/test_{careless_operator,clocks,damage,health,history,history_advice,losses,retention_hold,standalone}.py \
+  cluster/test_{careless_operator,clocks,damage,health,history,history_advice,losses,retention_hold,single_node}.py \
   deploy/test_{bad_host,blocked_start}.py adapters/{gateway,pipeline} clients --ignore clients/published
 step long-scrambled-package long first  25 'programs bindings django faketime' scrambled our_package_tests
 step long-scrambled-identity long first 20 'programs identity chromium nginx' scrambled node_tests tests/adapters/identity

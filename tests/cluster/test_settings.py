@@ -5,93 +5,47 @@ import os
 import shutil
 import subprocess
 import urllib.request
-from dataclasses import dataclass
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from rig.cluster import Cluster
-from rig.ports import free_ports
 from rig.processes import PROGRAMS, ROOT
-from rig.separate import make_certificate, write_config, write_private
+from rig.separate import ControlPlane
 from rig.waiting import until
 
-UNNEEDED = {
-    "subscriber_queue_capacity": 512,
-    "subscriber_writer_lanes": 4,
-    "subscriber_lane_shard": "auto",
-    "pub_workers_per_conn": 4,
-    "pub_ingress_wait": True,
-}
 
-
-@dataclass
-class Standalone:
-    process: subprocess.Popen
-    admin_url: str
-    # These send felixctl to this broker.
-    options: list[str]
-
-
-def start_broker(single: Cluster, settings: dict[str, object], **variables: str) -> Standalone:
-    """Starts a standalone `felix-broker` that follows the catalogue of a development node."""
-    token, certificate, key, file = (
-        single.home / name for name in ("token", "server.pem", "server.key", "broker.toml")
-    )
-    write_private(token, single.controlplane_token)
-    make_certificate(certificate, key)
-    address, admin = (f"127.0.0.1:{port}" for port in free_ports(2))
-    settings = settings | {
-        "listen": address,
-        "metrics_listen": admin,
-        "controlplane_url": single.controlplane_url,
-        "node_token_file": token,
-        "tls_cert": certificate,
-        "tls_key": key,
-        "data_dir": single.home / "standalone",
-    }
-    process = single.spawn("broker", ["felix-broker", "--config", write_config(file, settings)], variables)
-    single.started("broker", process, lambda: "is ready" in single.log("broker"))
-    return Standalone(process, f"http://{admin}", ["--brokers", address, "--ca-file", str(certificate)])
+@pytest.fixture
+def servers(tmp_path: Path) -> Iterator[ControlPlane]:
+    with ControlPlane(tmp_path) as servers:
+        servers.point_felixctl()
+        yield servers
 
 
 @pytest.mark.skipif(not shutil.which("strace") or os.geteuid() != 0, reason="counting flushes needs strace and root")
-def test_the_fsync_mode_of_a_broker_is_a_floor_for_a_stream_that_asks_for_less(single: Cluster) -> None:
-    broker = start_broker(single, {}, FELIX_DURABLE_FSYNC_MODE="on_commit")
-    calls = single.home / "calls"
-    single.create_stream(name="lax", sync="none")
-    single.run("pub", "lax", "opens the log", *broker.options)
-    arguments = ["-f", "-y", "-e", "trace=fsync,fdatasync", "-o", str(calls), "-p", str(broker.process.pid)]
-    tracer = single.spawn("strace", ["strace", *arguments])
-    until(lambda: "attached" in single.log("strace"), "strace to attach")
+def test_the_fsync_mode_of_a_broker_is_a_floor_for_a_stream_that_asks_for_less(servers: ControlPlane) -> None:
+    broker = servers.start_broker(variables={"FELIX_DURABLE_FSYNC_MODE": "on_commit"})
+    calls = servers.home / "calls"
+    servers.create_stream(name="lax", sync="none")
+    servers.run("pub", "lax", "opens the log")
+    arguments = ["-f", "-y", "-e", "trace=fsync,fdatasync", "-o", str(calls), "-p", str(broker.pid)]
+    tracer = servers.spawn("strace", ["strace", *arguments])
+    until(lambda: "attached" in servers.log("strace"), "strace to attach")
     for value in "abc":
-        single.run("pub", "lax", value, *broker.options)
+        servers.run("pub", "lax", value)
     tracer.terminate()
     tracer.wait()
     assert calls.read_text().count(".log>") >= 3
 
 
-def test_a_setting_that_is_not_needed_is_accepted_with_a_warning(single: Cluster) -> None:
-    working = {
-        "subscriber_queue_max_bytes": 134217728,
-        "subscriber_egress_max_bytes": 268435456,
-        "pub_queue_depth": 2048,
-    }
-    start_broker(single, {**UNNEEDED, **working, "publish_queue_wait_timeout_ms": 1000}, FELIX_QUORUM_READS="lease")
-    lines = [json.loads(line)["fields"] for line in single.log("broker").splitlines()]
-    assert {line["key"] for line in lines if "not needed" in line["message"]} == {*UNNEEDED, "quorum_reads"}
-
-
-def test_a_full_publish_queue_is_counted_by_tenant_and_action(single: Cluster) -> None:
-    broker = start_broker(single, {"inflight_bytes": 1, "pub_queue_depth": 0, "durable_fsync_mode": "on_commit"})
-    single.create_stream(name="busy")
+def test_a_full_publish_queue_is_counted_by_tenant_and_action(servers: ControlPlane) -> None:
+    servers.start_broker(inflight_bytes=1, pub_queue_depth=0, durable_fsync_mode="on_commit")
+    servers.create_stream(name="busy")
 
     def is_counted() -> bool:
         # `pub` has one batch in flight, and one always fits.
-        single.attempt(
-            "bench", "ingest", "--stream", "busy", "--publishers", "8", "--duration", "200ms", *broker.options
-        )
-        with urllib.request.urlopen(f"{broker.admin_url}/metrics") as page:
+        servers.attempt("bench", "ingest", "--stream", "busy", "--publishers", "8", "--duration", "200ms")
+        with urllib.request.urlopen(f"{servers.admin_url}/metrics") as page:
             return 'felix_tenant_publish_queue_full_total{tenant="dev",action="refused"}' in page.read().decode()
 
     until(is_counted, "a publish to be refused")

@@ -6,11 +6,11 @@ import subprocess
 
 from rig.api import Api
 from rig.ports import free_ports
-from rig.processes import Home, is_ready
+from rig.processes import INHERITED, Home, is_ready
 
 
-class SeparatePrograms(Home, Api):
-    """Entering its `with` block starts them. `variables` are for the control plane."""
+class ControlPlane(Home, Api):
+    """A control plane with the stream `orders`, and the settings for a broker. Entering its `with` block starts it."""
 
     def __init__(self, home, variables=None):
         super().__init__(home)
@@ -49,7 +49,8 @@ class SeparatePrograms(Home, Api):
         self.create_tenant("dev", "p:dev")
         self.controlplane_token, self.token = self.tenants["dev"], self.mint([])
         self.create_stream(name="orders")
-        settings = {
+        self.admin_url = f"http://{broker_admin}"
+        self.broker_settings = {
             "listen": broker,
             "metrics_listen": broker_admin,
             "data_dir": self.home / "broker",
@@ -58,8 +59,33 @@ class SeparatePrograms(Home, Api):
             "tls_cert": certificate,
             "tls_key": key,
         }
-        process = self.spawn("broker", ["felix-broker", "--config", write_config(self.home / "broker.toml", settings)])
-        self.started("broker", process, lambda: is_ready(f"http://{broker_admin}"))
+
+    def spawn_broker(self, name="broker", variables=None, **settings):
+        file = write_config(self.home / f"{name}.toml", self.broker_settings | settings)
+        inherited = {key: value for key, value in self.environment.items() if INHERITED.fullmatch(key)}
+        return self.spawn(name, ["felix-broker", "--config", file], env=inherited | (variables or {}))
+
+    def start_broker(self, name="broker", variables=None, **settings):
+        process = self.spawn_broker(name, variables, **settings)
+        admin = (self.broker_settings | settings)["metrics_listen"]
+        self.started(name, process, lambda: is_ready(f"http://{admin}"))
+        return process
+
+    def point_felixctl(self):
+        """Makes `run` and `attempt` act as the administrator of the tenant `dev`."""
+        self.environment |= {
+            "FELIX_BROKERS": self.addresses[0],
+            "FELIX_CA_FILE": self.ca_file,
+            "FELIX_SERVER_NAME": self.server_name,
+            "FELIX_AUTH_TENANT": "dev",
+            "FELIX_AUTH_TOKEN": self.token,
+            "FELIX_CONTROLPLANE_URL": self.controlplane_url,
+            "FELIX_CONTROLPLANE_TOKEN": self.controlplane_token,
+        }
+
+    def as_operator(self):
+        """The options for commands about the cluster."""
+        return "--tenant", "operators", "--controlplane-token-file", self.broker_settings["node_token_file"]
 
     def broker_token(self):
         over = [{"subject": "role:broker", "object": "cluster:*", "action": f"node.{do}"} for do in ("view", "manage")]
@@ -67,6 +93,14 @@ class SeparatePrograms(Home, Api):
         self.bootstrap("operators", "initialize", {"display_name": "operators", "policies": over, "groupings": grouped})
         wanted = {"principal": "p:broker", "audience": "felix-controlplane", "ttl_seconds": 3600}
         return self.bootstrap("operators", "dev-token", wanted)["felix_token"]
+
+
+class SeparatePrograms(ControlPlane):
+    """Starts the broker too. `variables` are for the control plane."""
+
+    def set_up(self):
+        super().set_up()
+        self.start_broker()
 
 
 def write_config(file, settings):

@@ -328,7 +328,7 @@ impl Config {
                 .chain(reached_at)
                 .map(|ip| ip.to_canonical());
             let ip = candidates.find(|ip| !ip.is_unspecified());
-            SocketAddr::new(ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), port).to_string()
+            SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), port).to_string()
         })
     }
 

@@ -66,7 +66,7 @@ impl Client {
         ask_width(&self.inner.brokers, &self.named(stream)?).await
     }
 
-    /// The leader of each shard of a stream, in shard order. A standalone broker names no leaders.
+    /// The leader of each shard of a stream, in shard order.  The only broker of a cluster gives no address.
     pub async fn shard_owners(&self, stream: &str) -> Result<Vec<ShardOwner>, CallFailed> {
         ask_owners(
             &self.inner.brokers,

@@ -69,7 +69,7 @@ impl Node {
         let broker = felix_broker::Config {
             listen: free,
             metrics_listen: free,
-            data_dir: Some(home.path().join("broker")),
+            data_dir: home.path().join("broker"),
             node_id: "one".to_owned(),
             controlplane_url: url.clone(),
             tls_cert: Some(ca.clone()),
@@ -246,6 +246,11 @@ async fn fill(controlplane: &ControlPlane, url: &str, tenant: &str) {
                 subject: "role:broker".to_owned(),
                 object: "cluster:*".to_owned(),
                 action: "node.view".to_owned(),
+            },
+            Policy {
+                subject: "role:broker".to_owned(),
+                object: "node:one".to_owned(),
+                action: "node.manage".to_owned(),
             },
             Policy {
                 subject: "p:bob".to_owned(),

@@ -61,7 +61,7 @@ fn run(first: Ask, repeated: &Ask, times: u64) -> Outcome<()> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(async {
         let broker = felix_broker::start(Config::load(None)?, Embedding::default()).await?;
-        let token = std::env::var("FELIX_TOKEN")?;
+        let token = std::env::var("FELIX_AUTH_TOKEN")?;
         let calls = broker.in_process().open("dev", &token).await;
         let calls = calls.map_err(|failure| failure.message)?;
         let names = Names::new("dev", "default", "counted")?;

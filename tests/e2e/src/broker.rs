@@ -1,4 +1,4 @@
-//! Runs a broker as a separate process that follows another node's control plane.
+//! Runs a broker as a separate process that joins another node's cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -38,6 +38,7 @@ impl Broker {
             .arg("broker")
             .envs(variables.iter().map(|(name, value)| (name, value)))
             .env("FELIX_QUIC_BIND", "127.0.0.1:0")
+            .env("FELIX_INTERNAL_BIND", "127.0.0.1:0")
             .env("FELIX_BROKER_METRICS_BIND", "127.0.0.1:0")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

@@ -34,7 +34,7 @@ async fn create(home: &Home, node: &Node, stream: &str) {
     let admin = admin(home, node).await;
     let spec = json!({
         "stream": stream, "kind": "Stream", "shards": 1, "retention": {},
-        "consistency": "Leader", "delivery": "AtLeastOnce", "durable": true,
+        "consistency": "Quorum", "delivery": "AtLeastOnce", "durable": true,
     });
     let path = "/v1/tenants/dev/namespaces/default/streams";
     let made = node.controlplane(&admin, Method::POST, path, Some(&spec));

@@ -102,7 +102,7 @@ reasons! {
     BrokerDown "broker_down" => StartOrRemove { broker: broker }, explains [ClockUnconfirmed, CopyDown, NoMajority];
     /// A broker's disk is full.
     BrokerFull "broker_full" => FreeSpace, explains [DiskFull, CopyFull, NoRoom];
-    /// The disk of a cluster's broker has less than a tenth free.
+    /// A broker's disk has less than a tenth free.
     DiskLow "disk_low" => FreeSpace, explains [NoRoom];
     /// A broker's disk takes no new records, although it has free space.
     InodesOrQuota "inodes_or_quota" => CheckInodes, explains [DiskFull, CopyFull];

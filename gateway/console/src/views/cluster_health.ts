@@ -41,7 +41,7 @@ export function verdict({ brokers: all, shards, members }: Health): HTMLElement 
     ...outages(brokers, shards),
     memberOutage(members ?? []),
     reported.length > 0 && `There is a problem with ${plural(reported.length, "shard")}: ${reported[0]?.health?.problem?.reason}. felixctl doctor says what to do.`,
-    brokers.some(({ placement }) => placement.reasons.includes("waiting_for_data")) && "The cluster is waiting for the standalone broker that holds the existing data. Start it as a member.",
+    brokers.some(({ placement }) => placement.reasons.includes("waiting_for_data")) && "The cluster is waiting for the broker that holds the existing data. Start it.",
   ].filter((problem) => problem !== false);
   const filling = brokers.filter(isFilling).map(({ node }) => node.node_id);
   const disks = filling.length > 0 && `Little disk space is left on ${filling.join(", ")}. Add space, shorten retention or move shards away.`;

@@ -186,7 +186,7 @@ async fn send(
         for partition in &asked.partitions {
             let sent = match topic
                 .clone()
-                .and_then(|topic| Ok((check(context, head, request, &topic, partition)?, topic)))
+                .and_then(|topic| Ok((check(head, request, &topic, partition)?, topic)))
             {
                 Ok((mode, topic)) => {
                     put_underway(context, &routes, topic, partition, mode, deadline).await
@@ -224,13 +224,7 @@ fn look_up(
 }
 
 /// Checks the request, the batch header and the topic's limits. The broker checks the rest.
-fn check(
-    context: &RequestContext,
-    head: &Head,
-    request: &Request,
-    topic: &Topic,
-    asked: &Partition,
-) -> Result<Mode, i16> {
+fn check(head: &Head, request: &Request, topic: &Topic, asked: &Partition) -> Result<Mode, i16> {
     if head.version < SERVED_FROM {
         return Err(UNSUPPORTED_VERSION);
     }

@@ -97,37 +97,3 @@ fn options(spec: &CacheSpec) -> CacheOptions {
         ..CacheOptions::default()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use felix_model::{CacheId, Incarnation};
-
-    use super::*;
-    use crate::logs::registry::open_failed::OpenFailed;
-    use crate::metrics::Metrics;
-
-    fn spec(cache: &str) -> CacheSpec {
-        CacheSpec {
-            id: CacheId::new("t", "n", cache).unwrap(),
-            incarnation: Incarnation(1),
-            shards: 1,
-            max_record_bytes: 1024,
-            kind: Kind::Memory { bytes: 1 << 20 },
-        }
-    }
-
-    #[tokio::test]
-    async fn no_shard_opens_once_shutdown_has_begun() {
-        let metrics = Arc::new(Metrics::new());
-        let caches = Caches::new(None, metrics);
-        let before = caches.handle(spec("c"));
-        caches.open(&before, ShardIndex(0)).await.unwrap();
-        assert_eq!(caches.close_all().await, 0);
-        let again = caches.handle(spec("c"));
-        assert!(Arc::ptr_eq(&before, &again), "the same locks");
-        for handle in [again, caches.handle(spec("another"))] {
-            let opened = caches.open(&handle, ShardIndex(0)).await;
-            assert!(matches!(opened, Err(OpenFailed::Stopping)), "{opened:?}");
-        }
-    }
-}

@@ -64,7 +64,7 @@ pub(crate) async fn describe(
             described.shards = shards_of(client, spec).await;
             if handle.has_commits() {
                 described.flags |= DescribedStream::HAS_COMMITS;
-                if !shared.shards.has_exempt_shard(&handle) {
+                if !handle.has_exempt_shard() {
                     described.flags |= DescribedStream::RETENTION_COVERS_COMMITS;
                 }
             } else {

@@ -297,10 +297,10 @@ impl Streams {
     }
 
     async fn job(self: &Arc<Self>, served: &OpenShard<StreamSpec>) -> Result<Option<Job>, Failure> {
-        let store = self.store.clone();
-        let losses = blocking(move || store.map(|store| store.list_losses())).await;
+        let store = Arc::clone(&self.store);
+        let losses = blocking(move || store.list_losses()).await;
         let losses = losses.map_err(ReadFailed::into_failure)?;
-        Ok(Job::new(self, served, &losses.unwrap_or_default()))
+        Ok(Job::new(self, served, &losses))
     }
 }
 

@@ -418,9 +418,7 @@ impl Job {
         if manifest.is_none_or(|(_, it)| it.sections.is_empty()) {
             return;
         }
-        let limits = self
-            .streams
-            .limits_of(&self.served.handle.spec(), self.actor());
+        let limits = Streams::limits_of(&self.served.handle.spec(), self.actor());
         let actor = Arc::clone(self.actor());
         let Ok(Some(cutoff)) = blocking(move || actor.cutoff(limits, now())).await else {
             return;

@@ -23,7 +23,7 @@ use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::OpenShard;
 use crate::logs::registry::spec::Spec;
 
-/// The message for a shard that is exempt from retention. Older releases of `doctor` match its first three words.
+/// The message for a shard that is exempt from retention.  
 pub(crate) fn retention_suspended() -> String {
     format!(
         "retention is suspended, because the shard has commits from an older release; {}",
@@ -51,7 +51,7 @@ impl Streams {
         // others.
         let mut begun = Vec::new();
         for served in self.open_shards_of(is_due) {
-            match self.first_retained(&served) {
+            match Self::first_retained(&served) {
                 Ok(start) => begun.push((self.record_start(&served, start), start, served)),
                 Err(error) => warn(&served, error),
             }
@@ -88,30 +88,20 @@ impl Streams {
         Ok(actor.marks().start)
     }
 
-    /// Whether a shard is exempt from retention because it has commits from an older release.
-    fn is_exempt(&self, spec: &StreamSpec, actor: &StreamActor) -> bool {
-        actor.has_commits() && has_uncovered_commits(spec, actor)
-    }
-
-    /// Whether any open shard of a stream is exempt from retention.
-    pub(crate) fn has_exempt_shard(&self, handle: &StreamHandle) -> bool {
-        let spec = handle.spec();
-        let open = handle.open_actors();
-        open.iter().any(|(_, actor)| self.is_exempt(&spec, actor))
-    }
-
     /// The streams that have retention limits and an open shard that is exempt from them.
     pub(crate) fn retention_suspended(&self) -> BTreeSet<String> {
         let bounded = self.open_shards_of(StreamSpec::has_bounds).into_iter();
         bounded
-            .filter(|open| self.is_exempt(&open.handle.spec(), &open.actor))
+            .filter(|open| has_uncovered_commits(&open.handle.spec(), &open.actor))
             .map(|open| open.handle.spec().id.to_string())
             .collect()
     }
 
     /// The retention limits that apply to a shard.
-    pub(super) fn limits_of(&self, spec: &StreamSpec, actor: &StreamActor) -> RetentionPolicy {
-        let limits = spec.retention().filter(|_| !self.is_exempt(spec, actor));
+    pub(super) fn limits_of(spec: &StreamSpec, actor: &StreamActor) -> RetentionPolicy {
+        let limits = spec
+            .retention()
+            .filter(|_| !has_uncovered_commits(spec, actor));
         let mut limits = limits.unwrap_or_default();
         if !clock::is_trusted() || spec.retention_held_until > Some(now()) {
             limits.max_age_ms = None;
@@ -121,7 +111,6 @@ impl Streams {
 
     /// The start offset that a shard's retention limits call for. Blocking.
     fn first_retained(
-        &self,
         OpenShard {
             handle,
             shard,
@@ -132,11 +121,11 @@ impl Streams {
         // those offsets and is not removed.
         let marks = actor.marks();
         let spec = handle.spec();
-        let policy = self.limits_of(&spec, actor);
+        let policy = Self::limits_of(&spec, actor);
         // Read the time after the limits, which say whether it is trusted.
         let now = now();
         if spec.has_bounds()
-            && self.is_exempt(&spec, actor)
+            && has_uncovered_commits(&spec, actor)
             && !std::mem::replace(&mut actor.lock().has_warned_of_commits, true)
         {
             tracing::warn!(stream = %spec.id, shard = shard.0, "{}", retention_suspended());
@@ -184,6 +173,14 @@ impl Streams {
 }
 
 impl StreamHandle {
+    /// Whether any open shard is exempt from retention.
+    pub(crate) fn has_exempt_shard(&self) -> bool {
+        let spec = self.spec();
+        let open = self.open_actors();
+        open.iter()
+            .any(|(_, actor)| has_uncovered_commits(&spec, actor))
+    }
+
     /// Whether any of the stream's open shards has commits.
     pub(crate) fn has_commits(&self) -> bool {
         self.open_actors()

@@ -72,7 +72,7 @@ impl Streams {
             DATING_MS_MAX.min(age / DATINGS_PER_AGE)
         });
         let due_below = (is_replicated || age.is_some()).then(|| now().0.saturating_sub(every));
-        let Some(change) = self.change(actor, start, due_below.map(TimeMs))? else {
+        let Some(change) = Self::change(actor, start, due_below.map(TimeMs))? else {
             return Ok(None);
         };
         if let Some(log) = actor.log().filter(|_| !is_replicated) {
@@ -106,7 +106,7 @@ impl Streams {
             // Call `first_retained` for its side effect: it assigns append times to the newest records. Its result is
             // ignored, because the periodic retention task removes expired records.
             log.first_retained(spec.retention().unwrap_or_default(), now(), marks.committed)?;
-            if let Some(change) = self.change(actor, marks.start, Some(now().plus(1)))? {
+            if let Some(change) = Self::change(actor, marks.start, Some(now().plus(1)))? {
                 Recording::begin(&groups, change).wait()?;
             }
         }
@@ -179,7 +179,6 @@ impl Streams {
     /// Builds the next retention record, if one is needed. One is needed if the start offset has risen, or if a record
     /// was appended before `due_below` and its append time is not recorded yet. Blocking.
     fn change(
-        &self,
         actor: &StreamActor,
         start: Offset,
         due_below: Option<TimeMs>,

@@ -40,7 +40,7 @@ impl Streams {
                 continue;
             };
             let spec = handle.spec();
-            let limits = self.limits_of(&spec, actor);
+            let limits = Self::limits_of(&spec, actor);
             let quota = self.common.quotas.of(&spec);
             let is_near_quota = quota.is_some_and(|it| it.storage_percent() >= QUOTA_PERCENT_MAX);
             let reader = log.reader();
