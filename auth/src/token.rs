@@ -1,9 +1,8 @@
 //! Defines the claims of a Felix token, and mints it.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::str::FromStr;
 
+pub use felix_model::Audience;
 use felix_model::{TenantId, TimeMs};
 use jsonwebtoken::{Algorithm, Header};
 use serde::Serialize;
@@ -14,7 +13,6 @@ use crate::key::SigningKey;
 use crate::object::Object;
 use crate::permission::Permission;
 use crate::principal::ActorToken;
-use crate::verify::TokenRefused;
 
 /// The `iss` of every Felix token.
 pub const ISSUER: &str = "felix-auth";
@@ -29,44 +27,6 @@ pub const LEEWAY_SECONDS: u64 = 5;
 /// The longest lifetime (`exp - iat`) of a token, in seconds: 30 days for a developer's token, plus an hour. This keeps
 /// tokens signed with a leaked key from lasting for years.
 pub const LIFETIME_SECONDS_MAX: u64 = 30 * 24 * 3600 + 3600;
-
-/// The service that a token is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Audience {
-    /// Brokers, and the adapters in front of them.
-    Broker,
-    /// The control plane's API.
-    ControlPlane,
-}
-
-impl Audience {
-    /// The `aud` of the token.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Broker => "felix-broker",
-            Self::ControlPlane => "felix-controlplane",
-        }
-    }
-}
-
-impl fmt::Display for Audience {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(self.name())
-    }
-}
-
-impl FromStr for Audience {
-    type Err = TokenRefused;
-
-    fn from_str(text: &str) -> Result<Self, TokenRefused> {
-        match text {
-            "felix-broker" => Ok(Self::Broker),
-            "felix-controlplane" => Ok(Self::ControlPlane),
-            _ => Err(TokenRefused::WrongAudience),
-        }
-    }
-}
 
 /// The claims of a token to be minted.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,11 +13,10 @@ mod discovery;
 mod failure;
 mod http;
 mod provider;
-mod secret;
 
 pub use device::Device;
 pub use failure::ProviderFailed;
+pub use felix_connect::Secret;
 pub use http::{is_loopback, is_secure};
 pub use openidconnect::url;
 pub use provider::{Authorization, Proof, Provider, Settings, Tokens, User};
-pub use secret::Secret;

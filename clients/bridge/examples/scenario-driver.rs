@@ -1,18 +1,30 @@
-//! Runs the commands of the scenarios in `tests/clients` with the Rust client: one JSON object in, one out.
+//! Runs the commands of the scenarios in `tests/clients` with the Rust client: one JSON object in, one out. Its argument
+//! holds the options for connecting.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use felix_client::{
-    CacheFailed, Client, Condition, Error, GroupRecord, IdempotentProducer, MergedSubscription,
-    Record, Recurrence, Watched,
+    CacheFailed, Client, Condition, ConnectFailed, Error, GroupRecord, IdempotentProducer,
+    MergedSubscription, Record, Recurrence, Watched,
 };
 use serde_json::{Value, json};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let options = std::env::args().nth(1).unwrap_or_else(|| "{}".to_owned());
+    let client = match Box::pin(connect(serde_json::from_str(&options)?)).await {
+        Ok(client) => client,
+        Err(error) => {
+            println!(
+                "{}",
+                json!({ "error": error.code(), "message": error.to_string() })
+            );
+            return Ok(());
+        }
+    };
     let mut driver = Driver {
-        client: felix_client::connect().await?,
+        client,
         producer: None,
         subscription: None,
         watch: None,
@@ -27,6 +39,23 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     driver.client.close().await;
     Ok(())
+}
+
+async fn connect(mut options: BTreeMap<String, String>) -> Result<Client, ConnectFailed> {
+    let mut builder = Client::builder().brokers(options.remove("brokers"));
+    if let Some(namespace) = options.remove("namespace") {
+        builder = builder.namespace(namespace);
+    }
+    if let Some(token) = options.remove("token") {
+        builder = builder.token(token);
+    }
+    if let Some(file) = options.remove("credentials") {
+        builder = builder.with_credentials(file)?;
+    }
+    match options.remove("context") {
+        Some(name) => builder.with_context(&name)?.connect().await,
+        None => builder.with_env()?.connect().await,
+    }
 }
 
 struct Command(BTreeMap<String, String>);

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_connect::limits::BUSY_WAITS;
 use felix_controlplane_client::Addresses;
-use felix_controlplane_client::http::{self, HttpFailed};
+use felix_controlplane_client::http::{self, ErrorBody, HttpFailed};
 use felix_controlplane_client::limits::ANSWER_BYTES_MAX;
 use felix_controlplane_client::routes::{Request, Route};
-use felix_meta::http::{ErrorBody, Page};
+use felix_meta::http::Page;
 use reqwest::header::{HeaderName, HeaderValue};
 use reqwest::{Client, Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -20,12 +21,6 @@ use crate::trust::{self, Tls};
 
 /// The most pages that one listing reads, in case a server never stops returning a cursor.
 const PAGES_MAX: u32 = 10_000;
-/// The waits between retries after `busy`. A retry is safe, because the server did nothing.
-const BUSY_WAITS: [Duration; 3] = [
-    Duration::from_millis(250),
-    Duration::from_millis(500),
-    Duration::from_secs(1),
-];
 
 /// A client for the control plane or another Felix HTTP listener, with its credential.
 #[derive(Clone, Debug)]
@@ -70,12 +65,7 @@ impl Api {
         timeout: Duration,
         who: &'static str,
     ) -> Result<Self, Failure> {
-        let is_invalid = |url: &&str| !url.starts_with("http://") && !url.starts_with("https://");
-        if let Some(url) = Addresses::split(url).find(is_invalid) {
-            return Err(Failure::usage(format!(
-                "{url:?} is not a valid address for {who}; write it as http://127.0.0.1:8443"
-            )));
-        }
+        Self::check_urls(url, who)?;
         let http = http::client_for(url, trust::client_config(url, tls)?)
             .connect_timeout(timeout.min(Duration::from_secs(5)))
             .timeout(timeout)
@@ -89,6 +79,16 @@ impl Api {
             header: None,
             who,
         })
+    }
+
+    pub(crate) fn check_urls(urls: &str, who: &str) -> Result<(), Failure> {
+        let is_invalid = |url: &&str| !url.starts_with("http://") && !url.starts_with("https://");
+        if let Some(url) = Addresses::split(urls).find(is_invalid) {
+            return Err(Failure::usage(format!(
+                "{url:?} is not a valid address for {who}; write it as http://127.0.0.1:8443"
+            )));
+        }
+        Ok(())
     }
 
     /// Makes the client get a new token from `source` if the server refuses its current token. A new token can help if
@@ -105,13 +105,6 @@ impl Api {
         self.token.clone_from(&other.token);
         self.renewal.clone_from(&other.renewal);
         self
-    }
-
-    /// Learns the addresses of the control plane's other members, in the background.
-    pub(crate) fn learn_addresses(&self) {
-        if let Some(token) = &self.token {
-            self.addresses.learn(&self.http, token.reveal());
-        }
     }
 
     /// Adds a header to every request.
@@ -249,8 +242,12 @@ impl Api {
             }
             request
         };
-        let (url, sent) = self.addresses.send(&self.http, wanted, &build).await;
-        let (status, bytes) = sent.map_err(|failed| self.failure(&url, failed, writes))?;
+        let (url, sent) = self
+            .addresses
+            .send(&self.http, wanted.terms(), &build)
+            .await;
+        let (status, bytes) =
+            sent.map_err(|failed| Self::failure(self.who, &url, failed, writes))?;
         if bytes.is_empty() {
             return Ok((status, Value::Null));
         }
@@ -261,10 +258,9 @@ impl Api {
     }
 
     /// Converts an HTTP failure. The outcome is reported as unknown only for a write that may have reached the server.
-    fn failure(&self, url: &str, failed: HttpFailed, writes: bool) -> Failure {
-        let who = self.who;
+    pub(crate) fn failure(who: &str, url: &str, failed: HttpFailed, writes: bool) -> Failure {
         match failed {
-            HttpFailed::Refused(status, body) => self.refused(status, body, writes),
+            HttpFailed::Refused(status, body) => Self::refused(who, status, body, writes),
             HttpFailed::Certificate { code, detail } => {
                 let message =
                     format!("{who} refused this client during the TLS handshake: {detail}");
@@ -292,7 +288,7 @@ impl Api {
         }
     }
 
-    fn refused(&self, status: StatusCode, body: Option<ErrorBody>, writes: bool) -> Failure {
+    fn refused(who: &str, status: StatusCode, body: Option<ErrorBody>, writes: bool) -> Failure {
         let unavailable = body.as_ref().is_some_and(|body| body.code == "unavailable");
         let exit = match status.as_u16() {
             503 if unavailable && writes => Exit::OutcomeUnknown,
@@ -309,9 +305,9 @@ impl Api {
             408 | 429 | 502..=504 => Exit::Unavailable,
             _ => Exit::Failed,
         };
-        let mut failure = Failure::new(exit, format!("{} answered {status}", self.who));
+        let mut failure = Failure::new(exit, format!("{who} answered {status}"));
         if let Some(body) = body {
-            let message = format!("{} says: {}", self.who, body.message);
+            let message = format!("{who} says: {}", body.message);
             failure = Failure::new(exit, message).with_code(body.code);
             if let Some(reason) = &body.reason {
                 failure = failure.with_detail(REASON, reason.as_str());
@@ -386,11 +382,10 @@ mod tests {
                 reason: None,
                 code: code.into(),
                 message: "no".into(),
-                request_id: None,
                 principal_id: None,
             };
             let status = StatusCode::from_u16(status).expect("a status");
-            let failure = api().refused(status, Some(refusal), writes);
+            let failure = Api::refused("the control plane", status, Some(refusal), writes);
             assert_eq!(failure.exit, exit, "{status} {code}");
             assert_eq!(failure.code.as_deref(), Some(code));
         }
@@ -398,7 +393,7 @@ mod tests {
 
     #[test]
     fn an_error_without_a_felix_body_still_gets_an_exit_status() {
-        let failure = api().refused(StatusCode::BAD_GATEWAY, None, true);
+        let failure = Api::refused("the control plane", StatusCode::BAD_GATEWAY, None, true);
         assert_eq!(failure.exit, Exit::Unavailable);
         assert_eq!(
             failure.message,

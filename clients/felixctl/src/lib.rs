@@ -1,6 +1,6 @@
 //! The Felix command line. It is a library, so that tests and other tools can run its commands.
 //!
-//! This crate has the commands, the contexts file, the output formats and the exit statuses. It also has the benchmarks
+//! This crate has the commands, the output formats and the exit statuses. It also has the benchmarks
 //! of `bench`, and `dev`, which runs a control plane and a broker in this process. Commands use only the public client
 //! and the public HTTP routes. If a command needs more, extend the client.
 //!
@@ -40,7 +40,6 @@ use felix_process::text;
 
 use cli::Cli;
 use exit::{Exit, Failure};
-use settings::SettingOrigins;
 use surroundings::Surroundings;
 
 /// Runs one command line and returns the exit status. Results go to standard output, and everything else to standard
@@ -63,7 +62,7 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     let wants_json = args
         .iter()
         .any(|arg| arg == "--json" || arg == "json" || arg == "ndjson");
-    let (cli, given) = match parse(args.clone()) {
+    let cli = match parse(args.clone()) {
         Ok(parsed) => parsed,
         Err(error) => return report_usage(&error, wants_json),
     };
@@ -79,7 +78,6 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     }
     let app = commands::App {
         global: cli.global,
-        given,
         surroundings,
         output,
     };
@@ -87,7 +85,7 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     let mut outcome = app.run(cli.command).await;
     if app.expire_refused_token(&outcome).await
         && is_repeatable
-        && let Ok((again, _)) = parse(args)
+        && let Ok(again) = parse(args)
     {
         outcome = app.run(again.command).await;
     }
@@ -105,7 +103,7 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
 ///
 /// # Errors
 /// Returns clap's error. clap also returns `--help` and `--version` as errors.
-pub fn parse(args: Vec<OsString>) -> Result<(Cli, SettingOrigins), clap::Error> {
+pub fn parse(args: Vec<OsString>) -> Result<Cli, clap::Error> {
     let matches = match cli::command().try_get_matches_from(&args) {
         Ok(matches) => matches,
         Err(error) if error.kind() == ErrorKind::UnknownArgument => {
@@ -127,8 +125,7 @@ pub fn parse(args: Vec<OsString>) -> Result<(Cli, SettingOrigins), clap::Error> 
         }
     };
     check_file_options(&matches).map_err(|why| invalid_value(&why))?;
-    let given = SettingOrigins::from_matches(&matches);
-    Ok((Cli::from_arg_matches(&matches)?, given))
+    Cli::from_arg_matches(&matches)
 }
 
 /// Refuses a secret in place of a file's name, in any option of the command or its subcommands.

@@ -3,13 +3,14 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use crate::contexts::Contexts;
 use crate::exit::Failure;
 
 /// The environment's settings, apart from the connection settings.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
-    /// The configuration directory: `$XDG_CONFIG_HOME`, or else the system's default.
-    pub config_home: Option<PathBuf>,
+    /// Where the contexts are kept unless a file is named.
+    pub contexts_file: Option<PathBuf>,
     /// The data directory: `$XDG_DATA_HOME`, or else the system's default.
     pub data_home: Option<PathBuf>,
     /// Whether `NO_COLOR` is set and not empty.
@@ -30,18 +31,14 @@ impl Surroundings {
         let path = |name: &str| set(name).map(PathBuf::from);
         let home = path("HOME");
         let under_home = |rest: &str| home.as_ref().map(|home| home.join(rest));
-        let (config, data) = if cfg!(target_os = "macos") {
-            let support = under_home("Library/Application Support");
-            (support.clone(), support)
-        } else if cfg!(windows) {
-            (path("APPDATA"), path("LOCALAPPDATA"))
-        } else {
-            (under_home(".config"), under_home(".local/share"))
+        let data = match cfg!(target_os = "macos") {
+            true => under_home("Library/Application Support"),
+            false => under_home(".local/share"),
         };
         // Ignore relative paths, as the XDG specification requires. They would depend on the working directory.
         let absolute = |name: &str| path(name).filter(|path| path.is_absolute());
         Self {
-            config_home: absolute("XDG_CONFIG_HOME").or(config),
+            contexts_file: Contexts::default_file(path("XDG_CONFIG_HOME"), path("HOME")),
             data_home: absolute("XDG_DATA_HOME").or(data),
             no_color: set("NO_COLOR").is_some(),
         }
@@ -52,11 +49,10 @@ impl Surroundings {
     /// # Errors
     /// When the user has no home directory.
     pub fn config_file(&self) -> Result<PathBuf, Failure> {
-        let home = self.config_home.as_ref().ok_or_else(|| {
+        self.contexts_file.clone().ok_or_else(|| {
             Failure::usage("there is no home directory to keep contexts in")
                 .with_hint("set HOME or name a file with --config")
-        })?;
-        Ok(home.join("felixctl").join("config.toml"))
+        })
     }
 
     /// The development node's directory.

@@ -1,10 +1,10 @@
 //! Checks that settings and credentials never print a secret, in JSON or through `Debug`.
 
 use felix_auth::Audience;
-use felixctl::cli::Connection;
+use felixctl::cli::{Connection, ConnectionOptions};
 use felixctl::contexts::{Contexts, OnNameClash};
 use felixctl::credentials::{Credentials, Issued};
-use felixctl::settings::{SettingOrigins, Settings};
+use felixctl::settings::Settings;
 
 const SECRET: &str = "sesame-open-9f3c";
 
@@ -23,13 +23,8 @@ fn contexts_and_settings_show_no_token() {
     contexts
         .add("prod", connection(), OnNameClash::Refuse)
         .expect("added");
-    let settings = Settings::resolve(
-        &SettingOrigins::default(),
-        Connection::default(),
-        &contexts,
-        None,
-    )
-    .expect("settings");
+    let settings =
+        Settings::resolve(ConnectionOptions::default(), &contexts, None).expect("settings");
     for shown in [
         format!("{contexts:?}"),
         format!("{settings:?}"),

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use felix_connect::Staggered;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Extension;
 use felix_wire::negotiate::Features;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::over::{Connected, ConnectionSource};
@@ -37,9 +37,6 @@ use crate::session::{
 };
 use crate::token::TokenUsed;
 use crate::transport::{Connection, Dialer, SILENCE_CAUSES};
-
-/// How long to wait for one broker to answer before also dialling the next.
-const STAGGER: Duration = Duration::from_millis(250);
 
 /// Opens and holds a client's connections. There may be several to each broker, and a `slot` is the index of one.
 #[derive(Debug)]
@@ -323,26 +320,16 @@ impl Brokers {
 
     /// Tries every candidate once. Each dial starts shortly after the previous one, or as soon as that one fails.
     async fn dial_any(self: &Arc<Self>, candidates: Vec<Candidate>, slot: usize) -> ConnectResult {
-        let mut left = candidates.into_iter();
-        let mut dials = JoinSet::new();
-        let mut attempts = Vec::new();
-        loop {
-            let next = left.next();
-            let more = next.is_some();
-            if let Some(candidate) = next {
-                let this = Arc::clone(self);
-                dials.spawn(async move {
-                    let made = this.dial(&candidate, slot).await;
-                    (candidate.address, made)
-                });
+        let dial = |candidate: Candidate| {
+            let this = Arc::clone(self);
+            async move {
+                let made = this.dial(&candidate, slot).await;
+                (candidate.address, made)
             }
-            let pause = sleep(STAGGER);
-            let dialled = tokio::select! {
-                biased;
-                Some(dialled) = dials.join_next() => dialled,
-                () = pause, if more => continue,
-                else => return Err(ConnectFailed::from_attempts(attempts)),
-            };
+        };
+        let mut dials = Staggered::new(candidates.into_iter().map(dial));
+        let mut attempts = Vec::new();
+        while let Some(dialled) = dials.next().await {
             match dialled {
                 Ok((address, Ok(link))) => {
                     self.lock().candidates.prefer(&address);
@@ -356,6 +343,7 @@ impl Brokers {
                 Err(error) => tracing::error!(%error, "a connection attempt panicked"),
             }
         }
+        Err(ConnectFailed::from_attempts(attempts))
     }
 
     async fn dial(

@@ -8,14 +8,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_connect::WatchedFile;
+use felix_connect::tokens::{Holder, Store};
 use felix_model::{Namespace, TenantId};
 
 pub use self::environment::connect;
-use crate::account::{Account, Key};
+use crate::account::{Account, Urls};
 use crate::backoff::ReconnectPolicy;
 use crate::client::Client;
 use crate::config::{BadConfig, Config};
-use crate::credentials_file::WatchedFile;
 use crate::error::ConnectFailed;
 use crate::identity::ClientIdentity;
 use crate::in_process::Near;
@@ -34,9 +35,11 @@ pub struct Builder {
     tenant: String,
     namespace: Option<String>,
     token: Option<TokenSource>,
-    /// The service account key, used when there is no `token`.
-    key: Option<Key>,
-    controlplane_urls: Vec<String>,
+    /// The service account or the user whose tokens are used when there is no `token`.
+    holder: Option<Holder>,
+    /// The saved tokens of a user's sign-in.
+    store: Option<Store>,
+    controlplane_urls: Option<Urls>,
     controlplane_ca_file: Option<PathBuf>,
     on_token_failure: Option<FailureHandler>,
     trust: Trust,
@@ -77,8 +80,9 @@ impl Default for Builder {
             namespace: None,
             brokers_file: None,
             token: None,
-            key: None,
-            controlplane_urls: Vec::new(),
+            holder: None,
+            store: None,
+            controlplane_urls: None,
             controlplane_ca_file: None,
             on_token_failure: None,
             trust: Trust::System,
@@ -314,7 +318,7 @@ impl Builder {
         if let Some(account) = account.clone() {
             self.token = Some(TokenSource::provider(move || {
                 let account = Arc::clone(&account);
-                async move { account.exchange().await }
+                async move { account.token().await }
             }));
         }
         if let (Some(token), Some(handler)) = (&self.token, self.on_token_failure.take()) {
@@ -333,7 +337,7 @@ impl Builder {
     }
 
     fn account(&self, identity: Option<Arc<ClientIdentity>>) -> Option<Arc<Account>> {
-        let key = self.key.clone().filter(|_| self.token.is_none())?;
+        let holder = self.holder.clone().filter(|_| self.token.is_none())?;
         let trust = match (&self.controlplane_ca_file, self.trust.clone()) {
             (Some(file), _) => Trust::File(file.clone()),
             // Trust the system's authorities too: the control plane may have a public certificate even if the brokers
@@ -341,14 +345,11 @@ impl Builder {
             (None, brokers @ (Trust::File(_) | Trust::Pem(_))) => Trust::WithSystem(brokers.into()),
             (None, trust) => trust,
         };
-        Some(Arc::new(Account {
-            key,
-            tenant: self.tenant.clone(),
-            urls: self.controlplane_urls.clone(),
-            trust,
-            identity,
-            known: parking_lot::Mutex::default(),
-        }))
+        let urls = self.controlplane_urls.clone()?;
+        let (store, tenant) = (self.store.clone(), self.tenant.clone());
+        Some(Arc::new(Account::new(
+            holder, store, tenant, urls, trust, identity,
+        )))
     }
 
     fn config(self) -> Result<Config, BadConfig> {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_connect::WatchedFile;
 use felix_model::{Namespace, TenantId};
 
 use crate::account::Account;
 use crate::address::Address;
 use crate::backoff::ReconnectPolicy;
-use crate::credentials_file::WatchedFile;
 use crate::in_process::Near;
 use crate::token::TokenSource;
 
@@ -19,7 +19,7 @@ pub(crate) struct Config {
     pub(crate) tenant: TenantId,
     pub(crate) namespace: Namespace,
     pub(crate) token: TokenSource,
-    /// The service account behind `token`, if there is one.
+    /// The service account or the sign-in behind `token`, if there is one.
     pub(crate) account: Option<Arc<Account>>,
     /// The credentials file, if the brokers came from it.
     pub(crate) brokers_file: Option<Arc<WatchedFile>>,
@@ -95,4 +95,11 @@ pub enum BadConfig {
         /// The problem and how to fix it.
         why: String,
     },
+}
+
+impl BadConfig {
+    pub(crate) fn environment(why: impl std::fmt::Display) -> Self {
+        let why = why.to_string();
+        Self::Environment { why }
+    }
 }

@@ -17,7 +17,6 @@
 #![warn(missing_docs)]
 
 mod account;
-mod address;
 mod backoff;
 mod brokers;
 mod builder;
@@ -48,13 +47,13 @@ mod record;
 mod router;
 mod session;
 mod subscribe;
-mod text;
 mod tls;
 mod token;
 mod transactions;
 mod transport;
 mod trust;
 
+use felix_connect::address;
 pub use felix_model::{
     BadGroupSettings, BadRetryPolicy, GroupSettings, Headers, MissedRuns, Rate, Recurrence,
     RetryPolicy, Routing, UnknownMissedRuns,

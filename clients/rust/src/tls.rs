@@ -15,17 +15,15 @@ use crate::trust::Verifier;
 /// The application protocol offered in every handshake.
 pub(crate) const PROTOCOL: &[u8] = b"felix/1";
 
-/// Removes a byte-order mark and indentation from PEM. If the file looks like UTF-16 or DER instead, the error says so.
+/// Decodes PEM and removes its indentation. If the file looks like DER instead, the error says so.
 pub(crate) fn plain_pem(file: &[u8]) -> Result<Vec<u8>, &'static str> {
-    match file {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("it is UTF-16; save it as UTF-8"),
-        [0x30, 0x81..=0x84, ..] => Err("it is DER; convert it to PEM, for example with openssl"),
-        _ => {
-            let text = file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file);
-            let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-            Ok(lines.collect::<Vec<_>>().join(&b'\n'))
-        }
+    if matches!(file, [0x30, 0x81..=0x84, ..]) {
+        return Err("it is DER; convert it to PEM, for example with openssl");
     }
+    // A bundle's comments may be in any encoding.
+    let text = felix_text::decode(file).unwrap_or_else(|_| String::from_utf8_lossy(file).into());
+    let lines: Vec<&str> = text.lines().map(str::trim).collect();
+    Ok(lines.join("\n").into())
 }
 
 /// Reads the certificates of a PEM bundle; `source` names the bundle in errors.
@@ -143,12 +141,12 @@ mod tests {
         let made = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
         let pem = made.cert.pem();
         let indented = format!("\u{feff}  {}", pem.replace('\n', "\r\n  "));
-        assert_eq!(roots_from_pem(indented.as_bytes(), "ca").unwrap().len(), 1);
         let utf16 = indented.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for (file, format) in [(utf16, "UTF-16"), (made.cert.der().to_vec(), "DER")] {
-            let refused = roots_from_pem(&file, "ca").unwrap_err();
-            assert!(refused.to_string().contains(format), "{refused}");
+        for file in [utf16, indented.into_bytes()] {
+            assert_eq!(roots_from_pem(&file, "ca").unwrap().len(), 1);
         }
+        let refused = roots_from_pem(made.cert.der(), "ca").unwrap_err();
+        assert!(refused.to_string().contains("DER"), "{refused}");
     }
 
     #[test]

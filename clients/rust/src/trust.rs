@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use felix_connect::WatchedFile;
 use parking_lot::Mutex;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -12,7 +13,6 @@ use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use crate::address::{Address, DEFAULT_SERVER_NAME};
 use crate::config::BadConfig;
-use crate::credentials_file::WatchedFile;
 use crate::tls;
 
 /// A source of trusted authorities.

@@ -367,21 +367,8 @@ impl Api {
         self.caller.read(route).await
     }
 
-    /// Exchanges this client's credential for a Felix token. The credential is a provider's token or a service
-    /// account's key.
-    ///
-    /// # Errors
-    /// [`CallFailed`]; the refusal does not say whether the tenant exists.
-    pub async fn exchange(
-        &self,
-        tenant: &TenantId,
-        spec: &ExchangeSpec,
-    ) -> Result<TokenAnswer, CallFailed> {
-        let route = routes::tenant(tenant).exchange_token(spec);
-        self.caller.read(route).await
-    }
-
-    /// As [`Api::exchange`], for a caller that never refreshes. A service account's key then opens no session.
+    /// Exchanges this client's credential, a provider's token or a service account's key, for a Felix token. A key opens
+    /// no session.
     ///
     /// # Errors
     /// [`CallFailed`]; the refusal does not say whether the tenant exists.

@@ -6,7 +6,7 @@ use felix_meta::http::CatalogueSnapshot;
 use reqwest::{RequestBuilder, StatusCode, Url};
 use serde::de::DeserializeOwned;
 
-use crate::addresses::Addresses;
+use crate::Addresses;
 use crate::http::{self, HttpFailed};
 use crate::limits::{CONNECT_TIMEOUT, PROBE_TIMEOUT};
 use crate::route::{Request, Route};
@@ -300,7 +300,10 @@ impl Caller {
     async fn send(&self, request: Request) -> Result<(StatusCode, Vec<u8>), CallFailed> {
         let token = self.read_token()?;
         let build = |base: &str| self.build(base, &request, token.as_deref());
-        let (url, sent) = self.addresses.send(&self.client, &request, &build).await;
+        let (url, sent) = self
+            .addresses
+            .send(&self.client, request.terms(), &build)
+            .await;
         if let (Ok(_), Some(token), false) = (&sent, &token, request.is_exchange()) {
             self.learn_addresses(token);
         }

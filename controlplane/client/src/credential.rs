@@ -8,15 +8,16 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use felix_auth::Secret;
 use felix_meta::http::Hidden;
 use felix_process::text::read_secret;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::call::{BadEndpoint, CallFailed};
+use crate::exchange::Exchanger;
 use crate::held::Held;
 use crate::limits::CREDENTIAL_LOOK_INTERVAL;
-use crate::renew::Renewal;
 use crate::token::TokenSource;
 use crate::trust::Trust;
 
@@ -28,7 +29,9 @@ const REPLACEMENT_WAIT: Duration = Duration::from_secs(60);
 pub struct Credential {
     held: Held,
     files: CredentialFiles,
-    renewal: Renewal,
+    exchanger: Exchanger,
+    /// The source of retry keys. A spent refresh token is refused without its key.
+    secret: Option<Secret>,
     unsaved: Mutex<Option<Unsaved>>,
     /// The token that the token file held when it was last read.
     given: Mutex<Option<String>>,
@@ -77,9 +80,7 @@ pub enum NoCredential {
     /// The token file cannot be read.
     #[error("{}: {source}", file.display())]
     File {
-        /// The file.
         file: PathBuf,
-        /// The I/O error.
         source: std::io::Error,
     },
     /// A refresh token was given without a token.
@@ -126,12 +127,12 @@ impl Given {
             (None, None) => return Err(NoCredential::NoToken),
         };
         let tenant = felix_auth::claimed_tenant(&held.token())?;
-        let renewal = Renewal::new(url, tenant, trust)?;
+        let exchanger = Exchanger::with_trust(url, tenant, trust)?;
         let files = CredentialFiles {
             refresh,
             token: self.token_file,
         };
-        let credential = Credential::new(held.clone(), files, renewal);
+        let credential = Credential::new(held.clone(), files, exchanger);
         Ok((TokenSource::Held(held), Some(credential)))
     }
 
@@ -176,11 +177,12 @@ impl NotRenewed {
 impl Credential {
     /// Creates a credential that renews the token in `held`.
     #[must_use]
-    pub fn new(held: Held, files: CredentialFiles, renewal: Renewal) -> Self {
+    pub fn new(held: Held, files: CredentialFiles, exchanger: Exchanger) -> Self {
         Self {
             held,
             files,
-            renewal,
+            exchanger,
+            secret: Secret::generate().ok(),
             unsaved: Mutex::default(),
             given: Mutex::default(),
         }
@@ -274,7 +276,10 @@ impl Credential {
             (Err(error), None) => return Err((error, String::new())),
         };
         let retry_key = self.retry_key(&refresh).await;
-        let renewed = self.renewal.renew_with_key(&refresh, retry_key).await;
+        let renewed = self
+            .exchanger
+            .renew_with_key(&refresh, retry_key.as_deref())
+            .await;
         let renewed = renewed.map_err(|error| (error.into(), in_file.clone()))?;
         if let Some(next) = renewed.refresh_token {
             self.save(in_file, next).await;
@@ -286,7 +291,7 @@ impl Credential {
     /// The key stays in a file until the answer is saved, so that a restarted process can repeat the renewal.
     async fn retry_key(&self, refresh: &str) -> Option<String> {
         let file = self.retry_file();
-        let new = self.renewal.retry_key(refresh)?;
+        let new = self.secret.as_ref()?.derive(refresh.as_bytes()).digest();
         if let Ok(saved) = read(&file).await
             && saved.len() == new.len()
             && saved.bytes().all(|it| it.is_ascii_hexdigit())

@@ -1,5 +1,6 @@
-//! Requests tokens for many users over one client, as the gateway does.
+//! Requests tokens for a server, or for its many users.
 
+use felix_auth::RefreshToken;
 use felix_meta::http::{
     DelegateAnswer, DelegateSpec, ExchangeSpec, Hidden, RefreshSpec, RevokeTokenSpec, TokenAnswer,
 };
@@ -90,11 +91,21 @@ impl Exchanger {
     /// # Errors
     /// [`CallFailed`]. A refused refresh token never works again. If no answer came, it may have been used up.
     pub async fn renew(&self, refresh_token: &str) -> Result<TokenAnswer, CallFailed> {
+        self.renew_with_key(refresh_token, None).await
+    }
+
+    /// As [`Exchanger::renew`]. If no answer came, the call can be repeated with the same secret `retry_key`.
+    pub async fn renew_with_key(
+        &self,
+        refresh_token: &str,
+        retry_key: Option<&str>,
+    ) -> Result<TokenAnswer, CallFailed> {
         let spent = RefreshSpec {
             refresh_token: Hidden(refresh_token.to_owned()),
             audience: None,
         };
-        let route = routes::tenant(&self.tenant).refresh_token(&spent);
+        let mut route = routes::tenant(&self.tenant).refresh_token(&spent);
+        route.request.header = retry_key.map(|key| (RefreshToken::RETRY_KEY_HEADER, key.into()));
         self.caller.read(route).await
     }
 

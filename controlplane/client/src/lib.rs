@@ -12,7 +12,6 @@
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-mod addresses;
 mod api;
 mod bootstrap;
 mod call;
@@ -21,12 +20,10 @@ mod credential;
 mod exchange;
 mod follower;
 mod held;
-pub mod http;
 pub mod limits;
 mod lookups;
 mod membership;
 mod relay;
-mod renew;
 mod route;
 pub mod routes;
 mod scram;
@@ -37,17 +34,16 @@ mod token;
 mod trust;
 mod wait;
 
-pub use addresses::Addresses;
 pub use api::{Api, Made};
 pub use bootstrap::Bootstrap;
 pub use call::{BadEndpoint, CallFailed, Retry};
 pub use credential::{Credential, CredentialEvent, CredentialFiles, Given, NoCredential};
 pub use exchange::Exchanger;
+pub use felix_connect::{Addresses, http};
 pub use follower::{Follower, FollowerState};
 pub use held::Held;
 pub use lookups::{Lookups, TenantAuth};
 pub use membership::{DiskState, Membership};
-pub use renew::{Renewal, Renewed};
 pub use self_check::self_check;
 pub use token::TokenSource;
 pub use trust::Trust;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use felix_connect::limits::{PROBE_TIMEOUT, STAGGER as PROBE_STAGGER};
+
 /// The timeout for connecting. The control plane is on a nearby network, so this is long enough to resend a lost packet
 /// twice.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -9,16 +11,6 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of an ordinary call. It allows for calls that create something, which wait for the control plane to
 /// flush its disk.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The timeout of a readiness probe, which the client uses to choose among several addresses.
-pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a probe may go unanswered before the next address is probed in parallel.
-pub const PROBE_STAGGER: Duration = Duration::from_millis(250);
-
-/// The shortest time between two requests for the members' addresses. That is often enough, because replacing a host
-/// takes longer.
-pub const LEARN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the control plane may hold a long poll for changes. It is below the control plane's own limit of 25 s.
 pub const POLL_WAIT: Duration = Duration::from_secs(20);
@@ -38,10 +30,6 @@ pub const CATALOGUE_PAUSE: Duration = Duration::from_secs(1);
 /// Items asked for per page; the API's default.
 pub const PAGE_ITEMS: usize = 1000;
 
-/// The most bytes read from an error body. A real one holds only a message, but another kind of server may send much
-/// more.
-pub const ERROR_BYTES_MAX: usize = 64 * 1024;
-
 /// The most bytes read from a successful answer. The largest real answer is a page of a thousand sessions of 64 KiB
 /// each.
 pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -52,10 +40,6 @@ pub const SNAPSHOT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// The most pages read for one listing. No listing has more than a million items.
 pub const PAGES_MAX: usize = 1_001;
-
-/// How long an idle connection is kept. Older control planes close it after 30 s, so the client closes it sooner.
-/// Otherwise it could send a request just as the server closes the connection.
-pub const IDLE_TIME: Duration = Duration::from_secs(20);
 
 /// The pause before a failed renewal of a credential is retried.
 pub const CREDENTIAL_RETRY: Duration = Duration::from_secs(5);

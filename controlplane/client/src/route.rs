@@ -5,6 +5,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_connect::Terms;
+pub use felix_connect::http::quote;
 use reqwest::Method;
 use serde::Serialize;
 
@@ -60,7 +62,7 @@ impl<T> Route<T> {
         self.query("consistency", "linearizable")
     }
 
-    /// Makes the exchange of a service account's key open no session. Older control planes open one anyway.
+    /// Makes the exchange of a service account's key open no session.
     pub(crate) fn without_session(mut self) -> Self {
         let (name, value) = felix_meta::http::NO_SESSION_HEADER;
         self.request.header = Some((name, value.into()));
@@ -86,6 +88,14 @@ impl Request {
         page
     }
 
+    #[must_use]
+    pub fn terms(&self) -> Terms {
+        Terms {
+            may_repeat: self.method == Method::GET || self.is_exchange(),
+            answer_bytes_max: self.answer_bytes_max,
+        }
+    }
+
     /// Whether this request exchanges a credential for a token. Such a request is safe to repeat, because that only
     /// opens a second session.
     pub(crate) fn is_exchange(&self) -> bool {
@@ -102,14 +112,4 @@ impl fmt::Debug for Request {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} {}", self.method, self.target)
     }
-}
-
-/// Percent-encodes one part of a path, or one value of a query.
-#[must_use]
-pub fn quote(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
 }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use felix_connect::limits::ERROR_BYTES_MAX;
 use felix_meta::health::SelfCheck;
 
-use crate::limits::ERROR_BYTES_MAX;
 use crate::{http, routes};
 
 /// Long enough for TCP to repeat a lost packet.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
-/// Returns `None` if the host at `url` does not answer in time, or runs an older release.
+/// Returns `None` if the host at `url` does not answer in time.
 ///
 /// The host's certificate is not checked, because a wrong clock at either end makes it invalid. So the request carries
 /// no token, and the answer is fit only to be shown.

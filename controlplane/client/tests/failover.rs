@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use felix_controlplane_client::{
-    Addresses, Api, CallFailed, Credential, CredentialFiles, Held, Membership, Renewal,
+    Addresses, Api, CallFailed, Credential, CredentialFiles, Exchanger, Held, Membership,
     TokenSource, Trust,
 };
 use serde_json::json;
@@ -85,7 +85,7 @@ async fn gets_a_copy(api: fn(&str, &str) -> Api) -> bool {
 
 #[tokio::test]
 async fn a_refused_refresh_token_that_is_only_in_memory_is_kept_until_the_file_gets_another() {
-    let answer = r#"{"felix_token": "t", "expires_in": 9, "refresh_token": "unsaved", "code": "no", "message": "no"}"#;
+    let answer = r#"{"felix_token": "t", "expires_in": 9, "token_type": "Bearer", "refresh_token": "unsaved", "code": "no", "message": "no"}"#;
     let status = |request: &str| {
         Some(if request.contains("unsaved") {
             "403 Forbidden"
@@ -102,8 +102,9 @@ async fn a_refused_refresh_token_that_is_only_in_memory_is_kept_until_the_file_g
         refresh: refresh.clone(),
         token: None,
     };
-    let renewal = Renewal::new(&url, "acme".parse().unwrap(), &Trust::default()).unwrap();
-    let credential = Credential::new(Held::new("t"), files, renewal);
+    let exchanger =
+        Exchanger::with_trust(&url, "acme".parse().unwrap(), &Trust::default()).unwrap();
+    let credential = Credential::new(Held::new("t"), files, exchanger);
     for (in_file, sent) in [
         ("first", "first"),
         ("first", "unsaved"),

@@ -10,6 +10,7 @@
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+mod audience;
 pub mod batch;
 pub mod codec;
 pub mod forms;
@@ -30,6 +31,7 @@ mod secret_path;
 mod suggest;
 pub mod transaction;
 
+pub use audience::{Audience, UnknownAudience};
 pub use batch::{
     ATTR_INTERNAL, BatchBuilder, BatchHeader, BatchOptions, BatchRefused, Compression,
     HEADER_BYTES, Headers, ProducerStamp, Record, Records, TimestampType, patch, set_append_time,

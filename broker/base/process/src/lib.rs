@@ -1,4 +1,4 @@
-//! The jobs that every Felix program shares: configuration, text and TLS files, HTTP listeners, metrics, logs and signals.
+//! The jobs that every Felix program shares: configuration, TLS files, HTTP listeners, metrics, logs and signals.
 //!
 //! This crate provides only the mechanisms. Each program defines its own configuration keys and metric names.
 //!
@@ -14,11 +14,8 @@ mod export;
 pub mod http;
 mod lifecycle;
 mod local_user;
-mod private_file;
 mod settings;
-mod size;
 mod slots;
-pub mod text;
 mod time;
 pub mod tls;
 pub mod units;
@@ -28,13 +25,12 @@ pub use clock::{unix_ms, unix_time};
 pub use connections::{Admitted, ConnectionLimits, Connections, WAITING_MAX};
 pub use duration::{BadDuration, duration, show_duration};
 pub use export::Export;
+pub use felix_text::{self as text, BadSize, parse_toml, show_size, size, write_private};
 pub use lifecycle::{LogFormat, log_filter, log_to_stderr, log_to_stderr_as, serve, stop_signal};
 pub use local_user::is_another_user;
-pub use private_file::write_private;
 pub use settings::{
     LoadRefused, check_file_setting, check_file_settings, defaults_and_file, flag, list, load,
-    parse_toml, to_toml,
+    to_toml,
 };
-pub use size::{BadSize, show_size, size};
 pub use slots::{Slot, Slots, client_network};
 pub use time::{BadTime, is_zone_unknown, show_time, time, zoned_time};

@@ -38,7 +38,7 @@ pub struct Login {
     #[arg(long, value_name = "AUDIENCE")]
     pub audience: Option<String>,
     /// Which provider token to exchange for a Felix token [default: access-token with --audience, else id-token]
-    #[arg(long, value_enum, value_name = "WHICH")]
+    #[arg(long, value_parser = upstream(), value_name = "WHICH")]
     pub exchange: Option<Upstream>,
     /// Redirect address [default: http://127.0.0.1:8250/callback, then ports 8251 and 8252]
     #[arg(long, value_name = "URL")]
@@ -536,4 +536,16 @@ pub enum QuotaCommand {
         #[arg(short = 'y', long)]
         yes: bool,
     },
+}
+
+fn upstream() -> impl TypedValueParser<Value = Upstream> {
+    PossibleValuesParser::new([
+        PossibleValue::new("id-token").help("The ID token: its audience is this client"),
+        PossibleValue::new("access-token")
+            .help("The access token, which must be a JWT for the requested audience"),
+    ])
+    .map(|name| match name.eq_ignore_ascii_case("id-token") {
+        true => Upstream::IdToken,
+        false => Upstream::AccessToken,
+    })
 }

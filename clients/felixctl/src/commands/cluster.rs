@@ -38,13 +38,8 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
     match command {
         ClusterCommand::Init { host, shared_name } => {
             let mut program = launch::find("felix-host")?;
-            let given = &app.global.connection;
-            let tenant = given
-                .flags
-                .tenant
-                .as_ref()
-                .or(given.environment.tenant.as_ref())
-                .into_iter();
+            let given = app.global.connection.clone();
+            let tenant = given.flags.or(given.environment).tenant;
             program
                 .arg("init")
                 .args(tenant.map(|tenant| format!("--tenant={tenant}")))

@@ -8,7 +8,6 @@ use clap_complete::Shell;
 use super::{App, Collection};
 use crate::cli::{self, Global};
 use crate::exit::Failure;
-use crate::settings::SettingOrigins;
 
 /// The timeout for listing names. It is short, so that the shell does not hang when the control plane is down.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -75,7 +74,6 @@ pub(super) async fn names(app: &App, words: &[String]) -> Result<(), Failure> {
             timeout: Some(TIMEOUT),
             ..global
         },
-        given: SettingOrigins::from_matches(&matches),
         surroundings: app.surroundings.clone(),
         output: app.output,
     };

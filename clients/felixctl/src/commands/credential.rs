@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_auth::Audience;
+use felix_connect::Addresses;
 
 use super::App;
 use super::token::Claims;
@@ -13,6 +14,7 @@ use crate::credentials::{Exchange, Holder, ServiceKey, Source, Store, now_second
 use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::settings::{Credential, Settings, read_token, trimmed};
+use crate::trust::client_config;
 
 /// Whether a command can safely run again after a broker refused it. A command that has consumed its input cannot be
 /// repeated.
@@ -54,11 +56,11 @@ impl Tokens {
     /// # Errors
     /// When no token can be read or obtained.
     pub(crate) async fn token(&self) -> Result<Secret, Failure> {
-        match self {
-            Self::Given(token) => trimmed(token.reveal()),
-            Self::File(file) => read_token(file),
-            Self::Renewed(source) => source.token().await,
-        }
+        Ok(match self {
+            Self::Given(token) => trimmed(token.reveal())?,
+            Self::File(file) => read_token(file)?,
+            Self::Renewed(source) => source.token().await?,
+        })
     }
 }
 
@@ -74,12 +76,12 @@ impl App {
             Credential::TokenFile(file) => return Ok(Tokens::File(file.to_owned())),
             Credential::SignIn(_) => (Holder::Person, Some(self.store(settings)?)),
             Credential::ServiceAccount(file) => {
-                let store = self.key_store(settings, &ServiceKey::read(file)?)?;
+                let store = self.key_store(settings, &ServiceKey::read_private(file)?)?;
                 (Holder::ServiceAccount(file.to_owned()), store)
             }
             Credential::File(file) => {
                 let store = self.key_store(settings, &ServiceKey::from_credentials(file)?)?;
-                (Holder::CredentialsFile(file.to_owned()), store)
+                (Holder::CredentialsFile(Arc::clone(file)), store)
             }
         };
         let exchange = self.exchange(settings)?;
@@ -141,9 +143,12 @@ impl App {
     /// # Errors
     /// When the settings lack the control plane's address or the tenant.
     pub(super) fn exchange(&self, settings: &Settings) -> Result<Exchange, Failure> {
+        let urls = settings.controlplane_urls()?;
+        Api::check_urls(urls, "the control plane")?;
+        let files = settings.controlplane_tls()?;
         Ok(Exchange {
-            controlplane_url: settings.controlplane_urls()?.to_owned(),
-            tls: settings.controlplane_tls()?,
+            addresses: Addresses::of(urls),
+            tls: Arc::new(move |urls| Ok(client_config(urls, &files)?)),
             tenant: settings.tenant()?.to_owned(),
             timeout: self.timeout(),
         })

@@ -9,6 +9,7 @@ use std::process::Command;
 use felix_auth::Audience;
 
 use super::App;
+use crate::cli::Connection;
 use crate::exit::{Exit, Failure};
 use crate::settings::{Credential, Origin};
 
@@ -58,17 +59,12 @@ fn source_of(program: &str) -> &'static str {
 pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Command, Failure> {
     let mut command = find(name)?;
     let settings = app.settings()?;
-    let definition = crate::cli::command();
     let (token, token_file) = match audience {
         Audience::Broker => ("FELIX_AUTH_TOKEN", "FELIX_AUTH_TOKEN_FILE"),
         Audience::ControlPlane => ("FELIX_CONTROLPLANE_TOKEN", "FELIX_CONTROLPLANE_TOKEN_FILE"),
     };
     for setting in settings.explain() {
-        let argument = definition
-            .get_arguments()
-            .find(|argument| argument.get_id() == setting.setting);
-        if let (Some(variable), Some(value)) =
-            (argument.and_then(clap::Arg::get_env), setting.value)
+        if let (Some(variable), Some(value)) = (Connection::variable(setting.setting), setting.value)
             && setting.origin > Origin::Default
             && !setting.setting.contains("token")
             // A program that connects to brokers reads the credentials file itself, and notices when the file changes.

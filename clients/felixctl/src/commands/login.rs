@@ -34,7 +34,7 @@ pub(super) async fn login(app: &App, args: Login) -> Result<(), Failure> {
     let plan = Plan::make(app, &args)?;
     let exchange = app.exchange(&plan.settings)?;
     let chosen = ask_provider(app, &plan.sign_in, &args).await?;
-    let mut kept = Credentials::new(&exchange.controlplane_url, &exchange.tenant);
+    let mut kept = Credentials::new(&exchange.addresses.given(), &exchange.tenant);
     kept.person = Person {
         issuer: Some(plan.sign_in.issuer.clone()),
         subject: chosen.claims.text("sub").map(ToOwned::to_owned),
@@ -42,7 +42,11 @@ pub(super) async fn login(app: &App, args: Login) -> Result<(), Failure> {
     };
     let mut refused = None;
     for audience in AUDIENCES {
-        match exchange.exchange(&chosen.token, audience).await {
+        match exchange
+            .exchange(&chosen.token, audience)
+            .await
+            .map_err(Failure::from)
+        {
             Ok(issued) => kept.keep(audience, issued),
             // One refusal is not fatal, because the user may have rights only on the brokers or only on the control
             // plane.
@@ -93,19 +97,15 @@ impl Plan {
             contexts.current = Some(name.clone());
         }
         let sign_in = remembered(connection.sign_in.take(), args)?;
-        remember(
-            &mut connection,
-            app.given.only_flags(&app.global.connection),
-        );
+        remember(&mut connection, app.global.connection.flags_to_save());
         connection.sign_in = Some(sign_in.clone());
         contexts.add(&name, connection, OnNameClash::Replace)?;
         let settings = Settings::resolve(
-            &app.given,
             app.global.connection.clone(),
             &contexts.clone().with_full_paths(&file),
             Some(&name),
         )?;
-        let sign_in = settings.sign_in().cloned().unwrap_or(sign_in);
+        let sign_in = settings.connection.sign_in.clone().unwrap_or(sign_in);
         let store = Store::beside(&file, &name);
         Ok(Self {
             file,
@@ -159,24 +159,16 @@ fn remembered(before: Option<SignIn>, args: &Login) -> Result<SignIn, Failure> {
 /// Saves the connection flags of `login` in the context. Token flags are not saved, because the sign-in replaces
 /// them.
 fn remember(connection: &mut Connection, flags: Connection) {
-    fn over<T>(kept: &mut Option<T>, flag: Option<T>) {
-        if flag.is_some() {
-            *kept = flag;
-        }
-    }
-    over(&mut connection.brokers, flags.brokers);
-    over(&mut connection.tenant, flags.tenant);
-    over(&mut connection.namespace, flags.namespace);
-    over(&mut connection.controlplane_url, flags.controlplane_url);
-    over(
-        &mut connection.controlplane_ca_file,
-        flags.controlplane_ca_file,
-    );
-    over(&mut connection.ca_file, flags.ca_file);
-    over(&mut connection.client_cert_file, flags.client_cert_file);
-    over(&mut connection.client_key_file, flags.client_key_file);
-    over(&mut connection.server_name, flags.server_name);
-    over(&mut connection.broker_admin_url, flags.broker_admin_url);
+    let addresses = Connection {
+        credentials_file: None,
+        token: None,
+        token_file: None,
+        service_account_key_file: None,
+        controlplane_token: None,
+        controlplane_token_file: None,
+        ..flags
+    };
+    *connection = addresses.or(std::mem::take(connection));
 }
 
 async fn ask_provider(app: &App, sign_in: &SignIn, args: &Login) -> Result<SubjectToken, Failure> {
@@ -248,13 +240,17 @@ pub(super) async fn logout(app: &App) -> Result<(), Failure> {
     let exchange = app.exchange(&settings)?;
     for issued in kept.tokens.values() {
         if let Some(token) = &issued.refresh_token {
-            exchange.end(token).await.map_err(|failure| Failure {
-                message: format!(
-                    "the saved tokens were deleted, but the session could not be ended: {}",
-                    failure.message
-                ),
-                ..failure
-            })?;
+            exchange
+                .end(token)
+                .await
+                .map_err(Failure::from)
+                .map_err(|failure| Failure {
+                    message: format!(
+                        "the saved tokens were deleted, but the session could not be ended: {}",
+                        failure.message
+                    ),
+                    ..failure
+                })?;
         }
     }
     Ok(app

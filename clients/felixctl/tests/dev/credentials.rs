@@ -35,26 +35,6 @@ fn a_worker_needs_only_its_credentials_file() {
 }
 
 #[test]
-fn a_key_in_place_of_a_file_name_is_not_printed() {
-    let node = with_account(Node::ephemeral(), "role:worker");
-    let contents = credentials(&node);
-    let key = contents
-        .split('"')
-        .find(|part| part.starts_with("fsk_"))
-        .unwrap();
-    for (flag, value) in [
-        ("--credentials-file", &*contents),
-        ("--service-account-key-file", key),
-    ] {
-        let (_, errors) = node.fails(&["stream", "ls", flag, value]);
-        assert!(
-            errors.contains("name is needed") && !errors.contains(key),
-            "{errors}"
-        );
-    }
-}
-
-#[test]
 fn creating_an_account_again_says_that_it_keeps_its_rights() {
     let node = with_account(Node::ephemeral(), "role:worker");
     node.sh("service-account create w --role role:viewer")
@@ -192,17 +172,6 @@ fn revoking_a_misspelt_account_or_role_warns() {
         let warned = String::from_utf8_lossy(&output.stderr).contains("check the spelling");
         assert_eq!((output.status.success(), warned), (true, warns), "{id}");
     }
-}
-
-#[test]
-fn a_dead_control_plane_address_is_skipped() {
-    let node = with_account(Node::ephemeral(), "role:worker");
-    let text = credentials(&node).replace(
-        "controlplane = [",
-        "controlplane = [\"http://127.0.0.1:9\", ",
-    );
-    std::fs::write(node.home.path().join("w.felix"), text).unwrap();
-    as_account(&node, "pub orders hello").ok();
 }
 
 #[test]

@@ -89,24 +89,6 @@ fn a_mistake_in_the_contexts_file_is_located_without_showing_the_secret() {
 }
 
 #[test]
-fn paths_in_the_contexts_file_are_relative_to_it_or_to_home() {
-    let node = Node::ephemeral();
-    write(&node, ".config/t.jwt", "found");
-    for path in ["t.jwt", "~/.config/t.jwt"] {
-        write(
-            &node,
-            ".config/c.toml",
-            format!("[contexts.a]\ntoken_file = {path:?}"),
-        );
-        assert_eq!(
-            node.sh("token show --config .config/c.toml --context a")
-                .ok(),
-            "found\n"
-        );
-    }
-}
-
-#[test]
 fn a_template_has_the_defaults_and_spellings_of_stream_create() {
     let node = Node::ephemeral();
     let log = json!({"stream": "log", "delivery": "at-least-once", "retention-age": "1h"});

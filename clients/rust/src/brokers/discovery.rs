@@ -46,7 +46,7 @@ impl Brokers {
             && last_asked
                 .is_none_or(|last| last.brokers != brokers || last.at.elapsed() > MEMBERS_INTERVAL)
             && let Ok(token) = self.config.token.token().await
-            && account.learn(&token).await.is_ok()
+            && account.learn(&token).await
         {
             *last_asked = Some(Refresh {
                 at: Instant::now(),

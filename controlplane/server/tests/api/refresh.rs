@@ -1,7 +1,7 @@
 //! Tests refreshing and ending sessions.
 
 use felix_auth::oidc::principal_id;
-use felix_controlplane_client::{Credential, CredentialFiles, Held, Renewal, Trust};
+use felix_controlplane_client::{Credential, CredentialFiles, Exchanger, Held};
 use felix_meta::{Command, RevokedKind};
 use felix_model::TimeMs;
 use serde_json::{Value, json};
@@ -49,9 +49,12 @@ async fn a_refresh_token_is_good_once_and_using_it_twice_ends_the_session_for_bo
 async fn only_the_process_that_lost_an_answer_can_repeat_its_refresh() {
     let login = Login::new().await;
     let url = format!("http://{}", login.world.plane.addresses().api);
-    let process = || Renewal::new(&url, tenant("acme"), &Trust::roots(None)).unwrap();
-    let owner = process();
-    let renew = async |token: &str| owner.renew(token).await.unwrap().refresh_token.unwrap();
+    let exchanger = Exchanger::new(&url, tenant("acme"), None).unwrap();
+    let (own_key, other_key) = ("a".repeat(64), "b".repeat(64));
+    let renew = async |token: &str| {
+        let answer = exchanger.renew_with_key(token, Some(&own_key)).await;
+        answer.unwrap().refresh_token.unwrap()
+    };
     let signed_in = login.sign_in(&json!({})).await;
     let first = signed_in["refresh_token"].as_str().unwrap();
     let second = renew(first).await;
@@ -59,7 +62,10 @@ async fn only_the_process_that_lost_an_answer_can_repeat_its_refresh() {
         assert_eq!(renew(first).await, second);
     }
     let third = renew(&second).await;
-    process().renew(&second).await.unwrap_err();
+    exchanger
+        .renew_with_key(&second, Some(&other_key))
+        .await
+        .unwrap_err();
     is_refused(&login.refresh(&third).await);
 }
 
@@ -77,8 +83,8 @@ async fn a_server_that_restarts_before_it_saves_the_answer_repeats_its_refresh()
             refresh: refresh.clone(),
             token: None,
         };
-        let renewal = Renewal::new(&url, tenant("acme"), &Trust::roots(None)).unwrap();
-        Credential::new(Held::new("expired"), files, renewal)
+        let exchanger = Exchanger::new(&url, tenant("acme"), None).unwrap();
+        Credential::new(Held::new("expired"), files, exchanger)
             .renew_now(drop)
             .await
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_controlplane_client::{
-    Credential, CredentialEvent, CredentialFiles, Held, Renewal, Trust,
+    Credential, CredentialEvent, CredentialFiles, Exchanger, Held, Trust,
 };
 use felix_model::Remedy;
 use rcgen::{KeyPair, SigningKey as _};
@@ -45,13 +45,13 @@ impl SignIn {
         let token = Held::new(&home.read(home::NODE_TOKEN)?);
         let trust = Trust::roots_file(&home.path(home::CA)).map_err(Failure::failed)?;
         let tenant = felix_auth::claimed_tenant(&token.token()).map_err(Failure::failed)?;
-        let renewal = Renewal::new(&settings.address.control_plane(""), tenant, &trust);
+        let exchanger = Exchanger::with_trust(&settings.address.control_plane(""), tenant, &trust);
         let files = CredentialFiles {
             refresh: home.path(home::NODE_REFRESH_TOKEN),
             token: None,
         };
         Ok(Self {
-            refresh: Credential::new(token.clone(), files, renewal.map_err(Failure::failed)?),
+            refresh: Credential::new(token.clone(), files, exchanger.map_err(Failure::failed)?),
             member,
             token,
             home: home.clone(),

@@ -1,35 +1,36 @@
-//! Saves and renews the Felix tokens of a sign-in or a service account.
+//! Gets, saves and renews the tokens of a sign-in or a service account.
 //!
-//! Each context has a file, `credentials/NAME.json`, that only its owner may read. A command locks the file while it
+//! Each context has a file, `credentials/NAME.json`, that only its owner may read. A process locks the file while it
 //! renews a token, because a refresh token works only once. The control plane treats a second use as theft and ends the
 //! session.
 
 mod exchange;
+mod failure;
+mod given;
 mod service_key;
 mod source;
 mod store;
 
-pub use exchange::Exchange;
+pub use exchange::{Exchange, ExchangeFailed};
+pub use failure::NoToken;
+pub use given::{BadToken, read_token, trimmed};
 pub use service_key::{BadServiceKey, ServiceKey};
 pub use source::{Holder, Source};
 pub use store::{CredentialsRefused, Locked, Store};
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::time::SystemTime;
 
-use felix_auth::Audience;
-use felix_client::CredentialsFile;
-use felix_controlplane_client::Addresses;
+use felix_model::Audience;
 use serde::{Deserialize, Serialize};
 
-use crate::exit::Failure;
-use crate::secret::Secret;
+use crate::{Addresses, Secret};
 
 /// The file format's version. A file with another version is refused.
 pub const VERSION: u16 = 1;
 /// How many seconds early a token is renewed. The client library asks for a new token after exactly two thirds of the
-/// token's lifetime. `felixctl` treats the token as due slightly before that, so that it does not hand the library the
-/// old token again.
+/// token's lifetime. A token counts as due slightly before that, so that the library is not handed the old one
+/// again.
 const EARLIER_SECONDS: u64 = 5;
 
 /// The saved tokens of one context.
@@ -42,7 +43,6 @@ pub struct Credentials {
     pub controlplane_url: String,
     /// The tenant that the tokens are for.
     pub tenant: String,
-    /// The user who signed in.
     #[serde(default)]
     pub person: Person,
     /// The tokens, by audience.
@@ -69,7 +69,6 @@ pub struct Person {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Issued {
-    /// The Felix token.
     pub token: Secret,
     /// When the token was received.
     pub issued_at: u64,
@@ -113,7 +112,6 @@ impl Credentials {
         }
     }
 
-    /// The token for an audience.
     #[must_use]
     pub fn issued(&self, audience: Audience) -> Option<&Issued> {
         self.tokens.get(audience.name())
@@ -132,16 +130,11 @@ impl Credentials {
     }
 }
 
-/// Reads a credentials file.
-pub(crate) fn read_credentials(path: &Path) -> Result<CredentialsFile, Failure> {
-    CredentialsFile::read(path)
-        .map_err(|bad| Failure::usage(bad.to_string()).with_code("invalid_config"))
-}
-
 /// Unix seconds by this machine's clock.
 #[must_use]
 pub fn now_seconds() -> u64 {
-    felix_process::unix_time().as_secs()
+    let since = SystemTime::UNIX_EPOCH.elapsed();
+    since.unwrap_or_default().as_secs()
 }
 
 #[cfg(test)]

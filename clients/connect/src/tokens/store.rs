@@ -4,9 +4,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use felix_text::write_private;
+
 use super::{Credentials, VERSION};
-use crate::contexts::write_private;
-use crate::exit::Failure;
 
 /// Largest file that is read. Two tokens of 16 KiB and two refresh tokens are far below it.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
@@ -30,24 +30,7 @@ pub enum CredentialsRefused {
     },
     /// The file could not be read, written or locked.
     #[error("{file}: {source}", file = file.display())]
-    Io {
-        file: PathBuf,
-        /// The operating system's error.
-        source: io::Error,
-    },
-}
-
-impl From<CredentialsRefused> for Failure {
-    fn from(refused: CredentialsRefused) -> Self {
-        let message = refused.to_string();
-        match refused {
-            CredentialsRefused::NotPrivate { file, .. } => Self::usage(message)
-                .with_hint(format!("chmod 600 {}, then sign in again", file.display())),
-            CredentialsRefused::Malformed { .. } => Self::usage(message)
-                .with_hint("`felixctl logout` removes it, then `felixctl login` creates a new one"),
-            CredentialsRefused::Io { .. } => Self::failed(message),
-        }
-    }
+    Io { file: PathBuf, source: io::Error },
 }
 
 /// The credentials file of one context.
@@ -59,7 +42,14 @@ pub struct Store {
 /// A store's lock. It is released on drop, or when the process ends.
 #[derive(Debug)]
 pub struct Locked {
-    _file: File,
+    file: File,
+}
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        // Closing the file is not enough, because a child that was forked meanwhile has it open too.
+        let _ = self.file.unlock();
+    }
 }
 
 impl Store {
@@ -72,7 +62,6 @@ impl Store {
         }
     }
 
-    /// The file.
     #[must_use]
     pub fn file(&self) -> &Path {
         &self.file
@@ -164,7 +153,7 @@ impl Store {
             std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
             let file = options.open(self.file.with_extension("lock"))?;
             file.lock()?;
-            Ok(Locked { _file: file })
+            Ok(Locked { file })
         };
         lock().map_err(|source| self.io(source))
     }

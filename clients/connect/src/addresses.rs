@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use felix_meta::http::ClusterAddresses;
 use parking_lot::Mutex;
-use reqwest::{Client, Method, RequestBuilder, StatusCode, Url};
+use reqwest::{Client, RequestBuilder, StatusCode, Url};
+use serde::Deserialize;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+use crate::Staggered;
 use crate::http::{self, HttpFailed};
-use crate::limits::{ERROR_BYTES_MAX, LEARN_INTERVAL, PROBE_STAGGER, PROBE_TIMEOUT};
-use crate::routes::{self, Request};
+use crate::limits::{ANSWER_BYTES_MAX, ERROR_BYTES_MAX, LEARN_INTERVAL, PROBE_TIMEOUT};
 
 type Build<'a> = dyn Fn(&str) -> RequestBuilder + Sync + 'a;
 type Outcome = (String, Result<(StatusCode, Vec<u8>), HttpFailed>);
@@ -22,10 +21,18 @@ type Outcome = (String, Result<(StatusCode, Vec<u8>), HttpFailed>);
 /// addresses.
 static BY_LIST: Mutex<BTreeMap<String, Arc<Addresses>>> = Mutex::new(BTreeMap::new());
 
+/// What [`Addresses::send`] must know about a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    /// Whether the request may go to another address after it may have arrived at the first.
+    pub may_repeat: bool,
+    pub answer_bytes_max: usize,
+}
+
 /// The addresses of one control plane: those that were given, and those learned from it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Addresses {
-    given: Vec<String>,
+    given: Mutex<Vec<String>>,
     /// All addresses, in the order in which they are tried.
     known: Mutex<Vec<String>>,
     /// The address in use, until it fails.
@@ -37,22 +44,39 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// The addresses in a comma-separated list of URLs.
+    /// The addresses in a comma-separated list of URLs, shared with the rest of this process.
     #[must_use]
     pub fn of(list: &str) -> Arc<Self> {
-        let given: Vec<String> = Self::split(list).map(str::to_owned).collect();
-        let key = given.join(",");
-        let new = || {
-            Arc::new(Self {
-                known: Mutex::new(given.clone()),
-                given,
-                current: watch::Sender::default(),
-                members: Mutex::default(),
-                last_learned: Mutex::default(),
-                last_left: Mutex::default(),
-            })
-        };
-        Arc::clone(BY_LIST.lock().entry(key).or_insert_with(new))
+        let key = Self::split(list).collect::<Vec<_>>().join(",");
+        let addresses = Arc::clone(BY_LIST.lock().entry(key).or_default());
+        addresses.set_given(list);
+        addresses
+    }
+
+    /// Replaces the given addresses with those in a comma-separated list, and keeps the learned ones.
+    pub fn set_given(&self, list: &str) {
+        let new: Vec<String> = Self::split(list).map(str::to_owned).collect();
+        let mut given = self.given.lock();
+        if *given == new {
+            return;
+        }
+        let mut known = self.known.lock();
+        known.retain(|url| !given.contains(url) && !new.contains(url));
+        known.splice(..0, new.clone());
+        *given = new;
+        self.current.send_replace(None);
+    }
+
+    /// The given addresses, separated by commas.
+    #[must_use]
+    pub fn given(&self) -> String {
+        self.given.lock().join(",")
+    }
+
+    /// The given and the learned addresses, separated by commas.
+    #[must_use]
+    pub fn known(&self) -> String {
+        self.known.lock().join(",")
     }
 
     /// The URLs in a comma-separated list, without trailing slashes. There is always at least one, which may be empty.
@@ -68,26 +92,26 @@ impl Addresses {
     pub fn send<'a>(
         &'a self,
         client: &'a Client,
-        request: &'a Request,
+        terms: Terms,
         build: &'a Build<'a>,
     ) -> Pin<Box<dyn Future<Output = Outcome> + Send + 'a>> {
         // The future is boxed, so that it is compiled once and not in every crate that awaits it.
-        Box::pin(self.try_each(client, request, build))
+        Box::pin(self.try_each(client, terms, build))
     }
 
-    async fn try_each(&self, client: &Client, request: &Request, build: &Build<'_>) -> Outcome {
-        let may_repeat = request.method == Method::GET || request.is_exchange();
+    async fn try_each(&self, client: &Client, terms: Terms, build: &Build<'_>) -> Outcome {
+        let may_repeat = terms.may_repeat;
         let mut tried = Vec::new();
         let mut last = None;
         loop {
             let url = match self.choose(client, &tried).await {
                 Ok(url) => url,
                 Err(failure) => {
-                    return last.unwrap_or_else(|| (self.known.lock().join(","), Err(failure)));
+                    return last.unwrap_or_else(|| (self.known(), Err(failure)));
                 }
             };
             let sent = tokio::select! {
-                sent = http::send(build(&url), request.answer_bytes_max) => sent,
+                sent = http::send(build(&url), terms.answer_bytes_max) => sent,
                 () = self.replaced(&url), if may_repeat => {
                     Err(HttpFailed::NoAnswer("the client switched to another address".to_owned()))
                 }
@@ -109,14 +133,13 @@ impl Addresses {
         }
     }
 
-    /// Fetches the other members' addresses in the background, unless that was done recently. Older control planes do
-    /// not provide them.
+    /// Fetches the other members' addresses in the background, unless that was done recently.
     pub fn learn(self: &Arc<Self>, client: &Client, token: &str) {
         let mut last = self.last_learned.lock();
         // Do not ask a loopback address for other members. If the control plane runs on this machine, it fails together
         // with this process, so failover would not help. The address may also be a proxy that must not be bypassed.
         if last.is_some_and(|last| last.elapsed() < LEARN_INTERVAL)
-            || self.given.iter().all(|url| Self::is_loopback(url))
+            || self.given.lock().iter().all(|url| Self::is_loopback(url))
         {
             return;
         }
@@ -124,18 +147,30 @@ impl Addresses {
         let this = Arc::clone(self);
         let client = client.clone();
         let token = token.to_owned();
-        tokio::spawn(async move {
-            let request = routes::addresses().request;
-            let build = |url: &str| {
-                let get = client.get(format!("{url}{}", request.target));
-                get.bearer_auth(&token).timeout(PROBE_TIMEOUT)
-            };
-            if let (from, Ok((_, body))) = this.send(&client, &request, &build).await
-                && let Ok(told) = serde_json::from_slice::<ClusterAddresses>(&body)
-            {
-                this.replace_learned(&from, told.controlplane);
-            }
-        });
+        tokio::spawn(async move { this.learn_now(&client, &token).await });
+    }
+
+    /// Fetches the members' addresses, and returns whether that succeeded.
+    pub async fn learn_now(&self, client: &Client, token: &str) -> bool {
+        #[derive(Deserialize)]
+        struct Told {
+            controlplane: Vec<String>,
+        }
+        let terms = Terms {
+            may_repeat: true,
+            answer_bytes_max: ANSWER_BYTES_MAX,
+        };
+        let build = |url: &str| {
+            let get = client.get(format!("{url}/v1/addresses"));
+            get.bearer_auth(token).timeout(PROBE_TIMEOUT)
+        };
+        if let (from, Ok((_, body))) = self.send(client, terms, &build).await
+            && let Ok(told) = serde_json::from_slice::<Told>(&body)
+        {
+            self.replace_learned(&from, told.controlplane);
+            return true;
+        }
+        false
     }
 
     /// Sends calls to `url` until one fails there. It need not be one of the known addresses.
@@ -164,14 +199,15 @@ impl Addresses {
         // If we connected over `https`, ignore `http` addresses. Members advertise those when they are behind a proxy
         // that terminates TLS.
         learned.retain(|url| url.starts_with("https://") || !from.starts_with("https://"));
+        let given = self.given.lock();
         let mut known = self.known.lock();
-        known.retain(|url| self.given.contains(url) || learned.contains(url));
+        known.retain(|url| given.contains(url) || learned.contains(url));
         learned.retain(|url| !known.contains(url));
         known.extend(learned);
     }
 
     /// The addresses that get a copy of a heartbeat that may not count where it was sent.
-    pub(crate) fn for_copies(&self) -> Vec<String> {
+    pub fn for_copies(&self) -> Vec<String> {
         [self.others(), self.members.lock().clone()].concat()
     }
 
@@ -187,7 +223,7 @@ impl Addresses {
 
     /// Looks for another address that is ready, and switches to it. Calls stay where they are meanwhile, because during
     /// an election no other is better. A switch interrupts reads, so it is not repeated at once.
-    pub(crate) fn leave(self: &Arc<Self>, client: &Client) {
+    pub fn leave(self: &Arc<Self>, client: &Client) {
         let others = self.others();
         let mut last = self.last_left.lock();
         if others.is_empty() || last.is_some_and(|last| last.elapsed() < PROBE_TIMEOUT) {
@@ -241,21 +277,16 @@ impl Addresses {
 
 /// Probes the addresses with staggered starts. Returns one that is ready, or else one that answers, and whether it is ready.
 async fn first_ready(client: &Client, urls: Vec<String>) -> Result<(String, bool), HttpFailed> {
-    let mut waiting = urls.into_iter();
-    let mut probes = JoinSet::new();
+    let probe = |url: String| {
+        let request = client.get(format!("{url}/v1/system/ready"));
+        let sent = http::send(request.timeout(PROBE_TIMEOUT), ERROR_BYTES_MAX);
+        async move { (url, sent.await) }
+    };
+    let mut probes = Staggered::new(urls.into_iter().map(probe));
     let mut unready = None;
     let mut failures = Vec::new();
     loop {
-        if let Some(url) = waiting.next() {
-            let probe = client.get(format!("{url}{}", routes::ready().request.target));
-            let probe = http::send(probe.timeout(PROBE_TIMEOUT), ERROR_BYTES_MAX);
-            probes.spawn(async move { (url, probe.await) });
-        }
-        let probed = tokio::select! {
-            probed = probes.join_next() => probed,
-            () = sleep(PROBE_STAGGER), if waiting.len() > 0 => continue,
-        };
-        match probed {
+        match probes.next().await {
             Some(Ok((url, Ok(_)))) => return Ok((url, true)),
             Some(Ok((url, Err(HttpFailed::Unreachable(why) | HttpFailed::NoAnswer(why))))) => {
                 failures.push(format!("{url}: {why}"));
@@ -283,6 +314,15 @@ mod tests {
         addresses.replace_learned("https://given", vec!["https://old".into()]);
         addresses.replace_learned("https://old", vec!["https://new".into()]);
         assert_eq!(*addresses.known.lock(), ["https://given", "https://new"]);
+    }
+
+    #[test]
+    fn given_addresses_are_replaced_and_learned_ones_stay() {
+        let addresses = Addresses::default();
+        addresses.set_given("https://old");
+        addresses.replace_learned("https://old", vec!["https://learned".into()]);
+        addresses.set_given("https://new/");
+        assert_eq!(addresses.known(), "https://new,https://learned");
     }
 
     #[test]

@@ -58,11 +58,18 @@ async fn answer(mut caller: TcpStream, status: &str, number: usize) {
 
 impl Fake {
     fn exchange(&self) -> Exchange {
+        let tls = |_: &str| {
+            let provider = rustls::crypto::ring::default_provider();
+            Ok(rustls::ClientConfig::builder_with_provider(provider.into())
+                .with_safe_default_protocol_versions()?
+                .with_root_certificates(rustls::RootCertStore::empty())
+                .with_no_client_auth())
+        };
         Exchange {
-            controlplane_url: self.url.clone(),
-            tls: crate::trust::Tls::default(),
+            addresses: crate::Addresses::of(&self.url),
             tenant: "dev".into(),
             timeout: Duration::from_secs(5),
+            tls: Arc::new(tls),
         }
     }
 
@@ -145,20 +152,14 @@ async fn after_a_refused_renewal_the_old_token_is_used_without_a_retry() {
 }
 
 #[tokio::test]
-async fn an_ended_session_tells_the_user_to_sign_in() {
+async fn an_ended_session_is_reported_and_its_refresh_token_is_not_sent_again() {
     let (directory, fake) = (tempfile::tempdir().expect("a directory"), fake().await);
     let store = store(&directory);
     fake.refuses();
     store.save(&fake.kept(1_000, 900)).expect("saved");
     for _ in 0..2 {
         let failure = fake.source(&store).token().await.expect_err("ended");
-        assert_eq!(failure.exit, Exit::Refused);
-        assert!(
-            failure.message.contains("your session has ended"),
-            "{}",
-            failure.message
-        );
-        assert_eq!(failure.hint.as_deref(), Some(SIGN_IN));
+        assert!(matches!(failure, NoToken::SessionEnded(_)), "{failure}");
     }
     assert_eq!(fake.asked(), 1);
 }
@@ -168,9 +169,13 @@ async fn an_unreachable_control_plane_does_not_end_a_session() {
     let (directory, fake) = (tempfile::tempdir().expect("a directory"), fake().await);
     let store = store(&directory);
     let mut away = fake.exchange();
-    away.controlplane_url = "http://127.0.0.1:9".into();
+    // The port is bound, but nothing listens on it.
+    let closed = tokio::net::TcpSocket::new_v4().expect("a socket");
+    closed.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let url = format!("http://{}", closed.local_addr().expect("an address"));
+    away.addresses = crate::Addresses::of(&url);
     let mut kept = fake.kept(700, 900);
-    kept.controlplane_url.clone_from(&away.controlplane_url);
+    kept.controlplane_url = url;
     store.save(&kept).expect("saved");
     let source = Source::new(Holder::Person, Audience::Broker, away, Some(store.clone()));
     assert_eq!(
@@ -202,7 +207,8 @@ async fn saved_tokens_of_another_tenant_are_not_used() {
         .token()
         .await
         .expect_err("another tenant");
-    assert_eq!((failure.exit, fake.asked()), (Exit::Refused, 0));
+    assert!(matches!(failure, NoToken::SignedInElsewhere { .. }));
+    assert_eq!(fake.asked(), 0);
 }
 
 #[tokio::test]

@@ -1,20 +1,23 @@
-//! Sends one request to a Felix HTTP listener and classifies its failure. The typed calls and `felixctl` both use it.
+//! Sends one request to a Felix HTTP listener and classifies its failure.
 
-use felix_meta::http::ErrorBody;
 use reqwest::{ClientBuilder, RequestBuilder, Response, StatusCode};
 use rustls::ClientConfig;
+use serde::Deserialize;
 
 use crate::Addresses;
 use crate::limits::{ERROR_BYTES_MAX, IDLE_TIME};
 
 /// Why a request gave no successful answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HttpFailed {
     /// The request could not be built. Nothing was sent.
+    #[error("{0}")]
     Invalid(String),
     /// No connection could be made. Nothing was sent.
+    #[error("{0}")]
     Unreachable(String),
     /// The server refused the client's certificate, or the lack of one, before it read the request.
+    #[error("{detail}")]
     Certificate {
         /// `certificate_required` or `certificate_refused`.
         code: &'static str,
@@ -22,11 +25,24 @@ pub enum HttpFailed {
         detail: String,
     },
     /// The request may have arrived, but no complete answer came.
+    #[error("{0}")]
     NoAnswer(String),
-    /// The answer is over the limit.
+    #[error("the answer is too large")]
     TooLarge,
     /// The server answered with an error status. The body is `None` unless it is a Felix error body.
+    #[error("{} ({})", .1.as_ref().map_or("the answer is not from Felix", |body| body.message.as_str()), .0)]
     Refused(StatusCode, Option<ErrorBody>),
+}
+
+/// What a client reads of a server's refusal.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct ErrorBody {
+    pub code: String,
+    /// A more specific cause than the code, such as `no_permissions`.
+    pub reason: Option<String>,
+    pub message: String,
+    /// If a token was refused for lack of permissions: the principal that needs a role.
+    pub principal_id: Option<String>,
 }
 
 /// A builder for a client that follows no redirects.
@@ -91,8 +107,18 @@ fn classify(error: &reqwest::Error) -> HttpFailed {
 }
 
 /// The innermost error of a chain. The outer ones only repeat the URL.
-pub(crate) fn cause(error: &dyn std::error::Error) -> String {
+pub fn cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), cause)
+}
+
+/// Percent-encodes one part of a path, or one value of a query.
+#[must_use]
+pub fn quote(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
 }
 
 /// Recognises TLS alerts about the client's certificate from rustls's error text.

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 /// The name in development certificates. It is accepted for any IP address.
-pub(crate) const DEFAULT_SERVER_NAME: &str = "localhost";
+pub const DEFAULT_SERVER_NAME: &str = "localhost";
 
 /// `host:port`, as configured or discovered. IPv6 addresses are in brackets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Address {
+pub struct Address {
     host: Host,
     port: u16,
 }
@@ -23,7 +23,7 @@ enum Host {
 
 /// The text is not `host:port`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NotAnAddress;
+pub struct NotAnAddress;
 
 impl FromStr for Address {
     type Err = NotAnAddress;
@@ -66,7 +66,7 @@ impl fmt::Display for Address {
 impl Address {
     /// The name to check the broker's certificate against. A configured name applies to configured brokers and to IP
     /// addresses. A broker discovered by DNS name must present that name.
-    pub(crate) fn server_name(&self, configured: Option<&str>, learned: bool) -> String {
+    pub fn server_name(&self, configured: Option<&str>, learned: bool) -> String {
         // Ignore a configured `localhost` and use the broker's address instead. The verifier still accepts `localhost`
         // as an alternative name, so a certificate with either name works.
         let configured = configured.filter(|name| *name != DEFAULT_SERVER_NAME);
@@ -79,7 +79,7 @@ impl Address {
     }
 
     /// The DNS name, unless this is an IP address.
-    pub(crate) fn name(&self) -> Option<&str> {
+    pub fn name(&self) -> Option<&str> {
         match &self.host {
             Host::Name(name) => Some(name),
             Host::Number(_) => None,
@@ -87,7 +87,7 @@ impl Address {
     }
 
     /// Resolves the name. IPv4 addresses come first, because brokers listen on IPv4.
-    pub(crate) async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
+    pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         let mut found = match &self.host {
             Host::Number(ip) => vec![SocketAddr::new(*ip, self.port)],
             Host::Name(name) => tokio::net::lookup_host((&**name, self.port))

@@ -4,8 +4,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::exit::Failure;
-use crate::secret::Secret;
+use felix_model::show_path;
+
+use crate::{Secret, WatchedFile};
 
 /// Longest key that is read.
 const KEY_BYTES_MAX: usize = 1024;
@@ -16,12 +17,8 @@ const START: &str = "fsk_";
 #[derive(Debug, thiserror::Error)]
 pub enum BadServiceKey {
     /// The file cannot be read.
-    #[error("the service account's key {file} cannot be read: {source}", file = file.display())]
-    Unreadable {
-        file: PathBuf,
-        /// The operating system's error.
-        source: io::Error,
-    },
+    #[error("the service account's key {file} cannot be read: {source}", file = show_path(file))]
+    Unreadable { file: PathBuf, source: io::Error },
     /// Other users can access the file.
     #[error("the service account's key {file} may be read by others (mode {mode:03o})", file = file.display())]
     NotPrivate {
@@ -32,21 +29,6 @@ pub enum BadServiceKey {
     /// The file's content does not look like `fsk_TENANT.KEY.SECRET`.
     #[error("{file} does not contain a service account key", file = file.display())]
     Malformed { file: PathBuf },
-}
-
-impl From<BadServiceKey> for Failure {
-    fn from(bad: BadServiceKey) -> Self {
-        let failure = Self::usage(bad.to_string());
-        match bad {
-            BadServiceKey::NotPrivate { file, .. } => {
-                failure.with_hint(format!("chmod 600 {}", file.display()))
-            }
-            BadServiceKey::Unreadable { .. } => failure,
-            BadServiceKey::Malformed { .. } => {
-                failure.with_hint("`felixctl service-account key add NAME --out FILE` writes one")
-            }
-        }
-    }
 }
 
 /// A key as it was issued, `fsk_TENANT.KEY.SECRET`.
@@ -61,34 +43,32 @@ pub struct ServiceKey {
 }
 
 impl ServiceKey {
-    /// Reads a key file. Only its owner and group may have access to it.
-    ///
-    /// # Errors
-    /// When it cannot be read, others may read it, or it holds no key.
     pub fn read(file: &Path) -> Result<Self, BadServiceKey> {
-        let unreadable = |source| {
-            let (file, source) = match file.to_string_lossy().starts_with(START) {
-                true => {
-                    let mistake = "a file's name is needed, but the key itself was given";
-                    (format!("{START}…").into(), io::Error::other(mistake))
-                }
-                false => (file.to_owned(), source),
-            };
+        let text = felix_text::read(file, 4 * KEY_BYTES_MAX as u64).map_err(|mut source| {
+            if file.to_string_lossy().starts_with(START) {
+                source = io::Error::other("a file's name is needed, but the key itself was given");
+            }
+            let file = file.to_owned();
             BadServiceKey::Unreadable { file, source }
-        };
-        let metadata = fs::metadata(file).map_err(unreadable)?;
-        check_private(file, &metadata)?;
-        let text = crate::text::read(file, 4 * KEY_BYTES_MAX as u64).map_err(unreadable)?;
+        })?;
         Self::parse(text.trim()).ok_or_else(|| BadServiceKey::Malformed {
             file: file.to_owned(),
         })
     }
 
-    /// Reads the key in a credentials file.
-    pub(crate) fn from_credentials(file: &Path) -> Result<Self, Failure> {
-        let key = Self::parse(&super::read_credentials(file)?.key);
-        let file = file.to_owned();
-        Ok(key.ok_or(BadServiceKey::Malformed { file })?)
+    /// Like [`Self::read`], but only the file's owner and group may have access to it.
+    pub fn read_private(file: &Path) -> Result<Self, BadServiceKey> {
+        if let Ok(metadata) = fs::metadata(file) {
+            check_private(file, &metadata)?;
+        }
+        Self::read(file)
+    }
+
+    /// The key that a credentials file had when it was last read.
+    pub fn from_credentials(watched: &WatchedFile) -> Result<Self, BadServiceKey> {
+        Self::parse(&watched.last_valid().key).ok_or_else(|| BadServiceKey::Malformed {
+            file: watched.path.clone(),
+        })
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -159,10 +139,10 @@ mod tests {
         let mode = |mode| fs::set_permissions(&file, fs::Permissions::from_mode(mode));
         mode(0o644).expect("changed");
         assert!(matches!(
-            ServiceKey::read(&file),
+            ServiceKey::read_private(&file),
             Err(BadServiceKey::NotPrivate { mode: 0o644, .. })
         ));
         mode(0o640).expect("changed");
-        assert!(ServiceKey::read(&file).is_ok());
+        assert!(ServiceKey::read_private(&file).is_ok());
     }
 }

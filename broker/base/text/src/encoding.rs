@@ -1,15 +1,14 @@
 //! Reads text the way editors and shells save it: UTF-8 or UTF-16, with or without a byte-order
 //! mark, with LF or CRLF. Every text file that a program reads goes through here.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
-use crate::size::show_size;
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
-const UTF16_LE_MARK: &[u8] = b"\xff\xfe";
-const UTF16_BE_MARK: &[u8] = b"\xfe\xff";
+use crate::size::show_size;
 
 /// The limit for configuration files and others that people write by hand.
 pub const CONFIG_BYTES_MAX: u64 = 4 << 20;
@@ -55,42 +54,46 @@ pub fn to_utf8<'a>(mut from: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 
     // Read one byte at a time. A pipe may pause after a line that is shorter than a byte-order
     // mark, and a longer read would block.
     let mut head = Vec::new();
-    loop {
-        let ended = from.by_ref().take(1).read_to_end(&mut head)? == 0;
-        let unit = match head.as_slice() {
-            UTF8_MARK => return Ok(Box::new(from)),
-            UTF16_LE_MARK => u16::from_le_bytes,
-            UTF16_BE_MARK => u16::from_be_bytes,
-            [0xef | 0xfe | 0xff] | [0xef, 0xbb] if !ended => continue,
-            _ => return Ok(Box::new(Cursor::new(head).chain(from))),
-        };
-        return Ok(Box::new(BufReader::new(Utf16 {
+    while matches!(head.as_slice(), [] | [0xef | 0xfe | 0xff] | [0xef, 0xbb])
+        && from.by_ref().take(1).read_to_end(&mut head)? > 0
+    {}
+    Ok(match Encoding::for_bom(&head) {
+        None => Box::new(Cursor::new(head).chain(from)),
+        Some((encoding, _)) if encoding == UTF_8 => Box::new(from),
+        Some((encoding, _)) => Box::new(BufReader::new(Utf16 {
             from,
-            unit,
-            decoded: Default::default(),
-        })));
-    }
+            decoder: encoding.new_decoder_without_bom_handling(),
+            decoded: VecDeque::new(),
+            has_ended: false,
+            is_damaged: false,
+        })),
+    })
 }
 
-/// Converts UTF-16 to UTF-8, never reading beyond the current character.
+/// Converts UTF-16 as it arrives, and fails at a damaged character. The reader of `encoding_rs_io` would replace it.
 struct Utf16<R> {
     from: R,
-    unit: fn([u8; 2]) -> u16,
-    decoded: std::collections::VecDeque<u8>,
+    decoder: Decoder,
+    decoded: VecDeque<u8>,
+    has_ended: bool,
+    is_damaged: bool,
 }
 
 impl<R: BufRead> Read for Utf16<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.decoded.is_empty() && !self.from.fill_buf()?.is_empty() {
-            let units = std::iter::from_fn(|| {
-                let mut pair = [0; 2];
-                self.from.read_exact(&mut pair).ok()?;
-                Some((self.unit)(pair))
-            });
-            let Some(Ok(letter)) = char::decode_utf16(units).next() else {
-                return Err(invalid("this input has an invalid UTF-16 character"));
-            };
-            self.decoded.extend(letter.encode_utf8(&mut [0; 4]).bytes());
+        while self.decoded.is_empty() && !self.has_ended && !self.is_damaged {
+            let input = self.from.fill_buf()?;
+            self.has_ended = input.is_empty();
+            let mut text = [0; 4096];
+            let (result, read, written) =
+                self.decoder
+                    .decode_to_utf8_without_replacement(input, &mut text, self.has_ended);
+            self.from.consume(read);
+            self.decoded.extend(text.iter().take(written));
+            self.is_damaged = matches!(result, DecoderResult::Malformed(..));
+        }
+        if self.decoded.is_empty() && self.is_damaged {
+            return Err(invalid("this input has an invalid UTF-16 character"));
         }
         self.decoded.read(out)
     }
@@ -114,6 +117,22 @@ mod tests {
             b"\xef\xbb",
         ] {
             assert!(decode(bytes).is_err(), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn a_short_line_is_returned_without_reading_further() {
+        struct Paused;
+        impl Read for Paused {
+            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+        }
+        for bytes in [&b"\n"[..], b"\xef\xbb\xbf\n", b"\xff\xfe\n\0"] {
+            let mut text = to_utf8(BufReader::new(bytes.chain(Paused))).unwrap();
+            let mut line = String::new();
+            text.read_line(&mut line).unwrap();
+            assert_eq!(line, "\n");
         }
     }
 

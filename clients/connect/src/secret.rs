@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use sha2::{Digest as _, Sha256};
+use ring::digest::{SHA256, digest};
 
 /// A token or secret that `Debug` hides.
 #[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -11,12 +11,10 @@ use sha2::{Digest as _, Sha256};
 pub struct Secret(Arc<str>);
 
 impl Secret {
-    /// Wraps a string.
     pub fn new(text: impl Into<Arc<str>>) -> Self {
         Self(text.into())
     }
 
-    /// The secret string.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
@@ -25,7 +23,9 @@ impl Secret {
     /// The secret's SHA-256. Use it for comparisons or as a map key, so that the secret itself need not be kept.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
-        Sha256::digest(self.0.as_bytes()).into()
+        let mut bytes = [0; 32];
+        bytes.copy_from_slice(digest(&SHA256, self.0.as_bytes()).as_ref());
+        bytes
     }
 }
 
