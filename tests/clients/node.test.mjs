@@ -55,7 +55,6 @@ test("bad arguments reject with the usual errors and write nothing", async () =>
   for (const delta of [2 ** 53, 2n ** 63n, 2n ** 64n]) await assert.rejects(counter.add("k", delta), RangeError);
   await assert.rejects(client.subscribe(stream, { from: -1 }).next(), RangeError);
   await assert.rejects(client.group(stream, "g").worker(() => {}, { concurrency: 0 }).run(), RangeError);
-  await assert.rejects(felix.connect({ context: "missing" }), RangeError);
   await assert.rejects(client.subscribe("missing").started(), { name: "RefusedError", code: "not_found" });
   assert.deepEqual([await client.publish(stream, new Uint8Array(300_000).buffer)], offsetsOf(stream));
 });

@@ -1,4 +1,5 @@
-// Runs the commands of `test_scenarios.py` with the Node.js package: one JSON object in, one out.
+// Runs the commands of `test_scenarios.py` with the Node.js package: one JSON object in, one out. Its argument holds
+// the options for connecting.
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect, FelixError } from "@felix/node";
@@ -14,7 +15,11 @@ async function handle(job) {
   say({ finished: name });
 }
 
-const client = await connect();
+const client = await connect(JSON.parse(process.argv[2] ?? "{}")).catch((error) => {
+  if (!(error instanceof FelixError || error instanceof RangeError)) throw error;
+  say({ error: error instanceof RangeError ? "invalid_config" : error.code, message: error.message });
+  process.exit();
+});
 let producer;
 let subscription;
 let watch;

@@ -1,4 +1,7 @@
-"""Runs the commands of `test_scenarios.py` with the Python package: one JSON object in, one out."""
+"""Runs the commands of `test_scenarios.py` with the Python package: one JSON object in, one out.
+
+Its argument holds the options for connecting.
+"""
 
 import json
 import sys
@@ -105,7 +108,17 @@ class Driver:
         return "stopped"
 
 
-with felix.connect() as connection:
+def connect(options="{}"):
+    try:
+        return felix.connect(**json.loads(options))
+    except felix.FelixError as error:
+        say(error=error.code, message=str(error))
+    except ValueError as error:
+        say(error="invalid_config", message=str(error))
+    sys.exit()
+
+
+with connect(*sys.argv[1:]) as connection:
     driver = Driver(connection)
     for line in sys.stdin:
         command = json.loads(line)

@@ -43,7 +43,6 @@ def test_bad_arguments_raise_the_usual_errors_and_write_nothing(dev):
             (ValueError, lambda: client.cache(cache).put("k", "v", ttl=float("nan"))),
             (ValueError, lambda: client.counter(cache).add("k", 2**63)),
             (ValueError, lambda: client.group(stream, "g").worker(print, concurrency=0).run()),
-            (ValueError, lambda: felix.connect(context="missing")),
         ):
             with pytest.raises(kind):
                 call()
