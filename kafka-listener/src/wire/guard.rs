@@ -4,10 +4,11 @@
 //! fields and checks every count and length against the remaining bytes. Like Kafka, it ignores trailing bytes, because
 //! librdkafka sends three extra bytes in some requests.
 
+use bytes::Bytes;
+
 use super::api::{Api, flexible_request};
-use super::read::Malformed;
+use super::read::{Malformed, Reader};
 use super::schema;
-use crate::limits::ELEMENTS_PER_REQUEST_MAX;
 
 /// An inclusive range of versions.
 #[derive(Clone, Copy, Debug)]
@@ -69,24 +70,22 @@ pub(super) const fn between(first: i16, last: i16) -> Versions {
 ///
 /// # Errors
 /// [`Malformed`] for the first invalid count or length. The request must not be decoded after that.
-pub(crate) fn check(api: Api, version: i16, body: &[u8]) -> Result<(), Malformed> {
+pub(crate) fn check(api: Api, version: i16, body: &Bytes) -> Result<(), Malformed> {
     let mut walk = Walk {
-        rest: body,
+        reader: Reader::new(body.clone()),
         version,
         flexible: flexible_request(api, version),
-        elements: 0,
     };
     walk.fields(schema::of(api))
 }
 
-struct Walk<'a> {
-    rest: &'a [u8],
+struct Walk {
+    reader: Reader,
     version: i16,
     flexible: bool,
-    elements: usize,
 }
 
-impl Walk<'_> {
+impl Walk {
     fn fields(&mut self, fields: &[Field]) -> Result<(), Malformed> {
         for field in fields {
             let Versions { first, last } = field.versions;
@@ -94,135 +93,33 @@ impl Walk<'_> {
                 self.kind(&field.kind)?;
             }
         }
-        self.tags()
+        self.reader.skip_tags(self.flexible)
     }
 
     fn kind(&mut self, kind: &Kind) -> Result<(), Malformed> {
         match kind {
-            Kind::Fixed(size) => self.skip(*size),
-            Kind::Text => {
-                let length = if self.flexible {
-                    i64::from(self.varint()?) - 1
-                } else {
-                    i64::from(i16::from_be_bytes(self.fixed()?))
-                };
-                self.sized(length)
-            }
-            Kind::Blob => {
-                let length = self.length()?;
-                self.sized(length)
-            }
-            Kind::List(fields) => {
-                for _ in 0..self.count()? {
-                    self.fields(fields)?;
-                }
-                Ok(())
-            }
-            Kind::Items(kind) => {
-                for _ in 0..self.count()? {
-                    self.kind(kind)?;
-                }
-                Ok(())
-            }
+            Kind::Fixed(size) => self.reader.take(*size).map(drop),
+            Kind::Text => self.reader.nullable_text(self.flexible).map(drop),
+            Kind::Blob => self.reader.nullable_blob(self.flexible).map(drop),
+            Kind::List(fields) => (0..self.count()?).try_for_each(|_| self.fields(fields)),
+            Kind::Items(kind) => (0..self.count()?).try_for_each(|_| self.kind(kind)),
         }
-    }
-
-    fn tags(&mut self) -> Result<(), Malformed> {
-        if !self.flexible {
-            return Ok(());
-        }
-        let tags = self.varint()?;
-        self.elements(u64::from(tags))?;
-        for _ in 0..tags {
-            self.varint()?;
-            let size = self.varint()?;
-            self.skip(size as usize)?;
-        }
-        Ok(())
     }
 
     /// Reads an array's declared length. A null array has length 0.
-    fn count(&mut self) -> Result<u64, Malformed> {
-        match self.length()? {
-            -1 => Ok(0),
-            count => {
-                let count = u64::try_from(count).map_err(|_| Malformed::Negative(count))?;
-                self.elements(count)?;
-                Ok(count)
-            }
-        }
-    }
-
-    /// Refuses an element count that exceeds the request's limit or the number of remaining bytes. Each element takes
-    /// at least one byte.
-    fn elements(&mut self, count: u64) -> Result<(), Malformed> {
-        let most = self
-            .rest
-            .len()
-            .min(ELEMENTS_PER_REQUEST_MAX.saturating_sub(self.elements));
-        match usize::try_from(count) {
-            Ok(count) if count <= most => {
-                self.elements += count;
-                Ok(())
-            }
-            _ => Err(Malformed::Count { count, most }),
-        }
-    }
-
-    fn length(&mut self) -> Result<i64, Malformed> {
-        if self.flexible {
-            Ok(i64::from(self.varint()?) - 1)
-        } else {
-            Ok(i64::from(i32::from_be_bytes(self.fixed()?)))
-        }
-    }
-
-    fn sized(&mut self, length: i64) -> Result<(), Malformed> {
-        match usize::try_from(length) {
-            Ok(length) => self.skip(length),
-            Err(_) if length == -1 => Ok(()),
-            Err(_) => Err(Malformed::Negative(length)),
-        }
-    }
-
-    fn skip(&mut self, count: usize) -> Result<(), Malformed> {
-        let left = self.rest.len();
-        self.rest = self.rest.get(count..).ok_or(Malformed::Short {
-            wanted: count,
-            left,
-        })?;
-        Ok(())
-    }
-
-    fn fixed<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let left = self.rest.len();
-        let (head, rest) = self
-            .rest
-            .split_first_chunk()
-            .ok_or(Malformed::Short { wanted: N, left })?;
-        self.rest = rest;
-        Ok(*head)
-    }
-
-    fn varint(&mut self) -> Result<u32, Malformed> {
-        let mut value = 0_u32;
-        for position in 0..5 {
-            let [byte] = self.fixed()?;
-            if position == 4 && byte > 0x0f {
-                break;
-            }
-            value |= u32::from(byte & 0x7f) << (7 * position);
-            if byte < 0x80 {
-                return Ok(value);
-            }
-        }
-        Err(Malformed::Varint)
+    fn count(&mut self) -> Result<usize, Malformed> {
+        Ok(self.reader.nullable_count(self.flexible, 1)?.unwrap_or(0))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::ELEMENTS_PER_REQUEST_MAX;
+
+    fn check(api: Api, version: i16, body: &[u8]) -> Result<(), Malformed> {
+        super::check(api, version, &Bytes::copy_from_slice(body))
+    }
 
     #[test]
     fn a_request_that_announces_two_billion_elements_is_refused() {

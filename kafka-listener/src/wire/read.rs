@@ -1,6 +1,7 @@
 //! Reads Kafka's primitive types. It never allocates for a declared length before the bytes are present.
 
 use bytes::Bytes;
+use felix_model::codec::{Cursor as _, Field};
 
 use crate::limits::ELEMENTS_PER_REQUEST_MAX;
 
@@ -37,7 +38,7 @@ pub(crate) enum Malformed {
     Text,
 }
 
-/// Reads fields from the front of a request. Slices share the request's memory.
+/// The model's cursor over a request, with Kafka's types and limits. Slices share the request's memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader {
     bytes: Bytes,
@@ -60,40 +61,34 @@ impl Reader {
     }
 
     pub(crate) fn take(&mut self, count: usize) -> Result<Bytes, Malformed> {
-        let left = self.bytes.len();
-        if count > left {
-            return Err(Malformed::Short {
-                wanted: count,
-                left,
-            });
-        }
-        Ok(self.bytes.split_to(count))
+        self.bytes
+            .next_bytes(count)
+            .ok_or_else(|| self.short(count))
     }
 
-    fn fixed<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let left = self.bytes.len();
-        let head: [u8; N] = *self
-            .bytes
-            .first_chunk()
-            .ok_or(Malformed::Short { wanted: N, left })?;
-        bytes::Buf::advance(&mut self.bytes, N);
-        Ok(head)
+    fn fixed<T: Field>(&mut self) -> Result<T, Malformed> {
+        self.bytes.field().ok_or_else(|| self.short(size_of::<T>()))
+    }
+
+    fn short(&self, wanted: usize) -> Malformed {
+        let left = self.left();
+        Malformed::Short { wanted, left }
     }
 
     pub(crate) fn i8(&mut self) -> Result<i8, Malformed> {
-        self.fixed().map(i8::from_be_bytes)
+        self.fixed().map(u8::cast_signed)
     }
 
     pub(crate) fn i16(&mut self) -> Result<i16, Malformed> {
-        self.fixed().map(i16::from_be_bytes)
+        self.fixed()
     }
 
     pub(crate) fn i32(&mut self) -> Result<i32, Malformed> {
-        self.fixed().map(i32::from_be_bytes)
+        self.fixed()
     }
 
     pub(crate) fn i64(&mut self) -> Result<i64, Malformed> {
-        self.fixed().map(i64::from_be_bytes)
+        self.fixed()
     }
 
     pub(crate) fn uuid(&mut self) -> Result<[u8; 16], Malformed> {
@@ -103,7 +98,7 @@ impl Reader {
     pub(crate) fn varint(&mut self) -> Result<u32, Malformed> {
         let mut value = 0_u32;
         for position in 0..5 {
-            let [byte] = self.fixed()?;
+            let byte: u8 = self.fixed()?;
             if position == 4 && byte > 0x0f {
                 break;
             }

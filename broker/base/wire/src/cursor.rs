@@ -69,10 +69,6 @@ impl Cursor {
         self.integer(field)
     }
 
-    pub(crate) fn i64(&mut self, field: &'static str) -> Result<i64, Malformed> {
-        self.integer(field)
-    }
-
     pub(crate) fn bytes(&mut self, len: usize, field: &'static str) -> Result<Bytes, Malformed> {
         self.0
             .next_bytes(len)
@@ -92,7 +88,7 @@ impl Cursor {
     }
 
     #[inline]
-    fn integer<T: Field>(&mut self, field: &'static str) -> Result<T, Malformed> {
+    pub(crate) fn integer<T: Field>(&mut self, field: &'static str) -> Result<T, Malformed> {
         self.0
             .field()
             .ok_or_else(|| self.truncated(size_of::<T>(), field))
@@ -108,15 +104,10 @@ impl Cursor {
 /// Skips text with a two-byte length prefix, and returns its length.
 pub(crate) fn skip_text(rest: &mut &[u8], field: &'static str) -> Result<usize, Malformed> {
     let short = |missing| Malformed::Truncated { field, missing };
-    let Some((length, behind)) = rest.split_first_chunk() else {
-        return Err(short(2 - rest.len()));
-    };
-    let length = usize::from(u16::from_be_bytes(*length));
-    let Some((text, behind)) = behind.split_at_checked(length) else {
-        return Err(short(length - behind.len()));
-    };
-    check_text(text, field)?;
-    *rest = behind;
+    let length: u16 = rest.field().ok_or_else(|| short(2 - rest.len()))?;
+    let length = usize::from(length);
+    let text = rest.split_off(..length);
+    check_text(text.ok_or_else(|| short(length - rest.len()))?, field)?;
     Ok(length)
 }
 

@@ -7,6 +7,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use felix_model::codec::{Cursor as _, Length, Prefixed};
 use quinn_proto::crypto::{
     ExportKeyingMaterialError, HeaderKey, KeyPair, Keys, PacketKey, ServerConfig, Session,
     UnsupportedVersion,
@@ -187,74 +188,39 @@ enum Hello {
 const EXTENSION_ALPN: u16 = 16;
 
 /// Parses a ClientHello (RFC 8446, section 4.1.2) and looks for the ALPN extension.
-fn client_hello_offers_protocols(bytes: &[u8]) -> Hello {
-    let mut outer = Cursor(bytes);
-    let (Some(kind), Some(length)) = (outer.u8(), outer.u24()) else {
+fn client_hello_offers_protocols(mut bytes: &[u8]) -> Hello {
+    let Some([kind, high, middle, low]) = bytes.field::<[u8; 4]>() else {
         return Hello::Incomplete;
     };
     if kind != 1 {
         return Hello::Other;
     }
-    let Some(body) = outer.take(length) else {
-        return Hello::Incomplete;
-    };
-    extensions_of(body).map_or(Hello::Other, |mut extensions| {
-        while let Some(kind) = extensions.u16() {
-            if extensions
-                .u16()
-                .and_then(|length| extensions.take(usize::from(length)))
-                .is_none()
-            {
-                return Hello::Other;
-            }
-            if kind == EXTENSION_ALPN {
-                return Hello::Protocols;
-            }
+    let length = u32::from_be_bytes([0, high, middle, low]);
+    match bytes.get(..length as usize) {
+        Some(body) => read_body(body).unwrap_or(Hello::Other),
+        None => Hello::Incomplete,
+    }
+}
+
+fn read_body(mut body: &[u8]) -> Option<Hello> {
+    let _version_and_random: [u8; 2 + 32] = body.field()?;
+    skip::<u8>(&mut body)?; // the session id
+    skip::<u16>(&mut body)?; // the cipher suites
+    skip::<u8>(&mut body)?; // the compression methods
+    let length: u16 = body.field().unwrap_or_default();
+    let mut extensions = body.get(..usize::from(length))?;
+    while let Some(kind) = extensions.field::<u16>() {
+        skip::<u16>(&mut extensions)?;
+        if kind == EXTENSION_ALPN {
+            return Some(Hello::Protocols);
         }
-        Hello::NoProtocols
-    })
+    }
+    Some(Hello::NoProtocols)
 }
 
-fn extensions_of(body: &[u8]) -> Option<Cursor<'_>> {
-    let mut body = Cursor(body);
-    body.take(2 + 32)?;
-    let session_id = usize::from(body.u8()?);
-    body.take(session_id)?;
-    let suites = usize::from(body.u16()?);
-    body.take(suites)?;
-    let compressions = usize::from(body.u8()?);
-    body.take(compressions)?;
-    let Some(length) = body.u16() else {
-        return Some(Cursor(&[]));
-    };
-    Some(Cursor(body.take(usize::from(length))?))
-}
-
-struct Cursor<'a>(&'a [u8]);
-
-impl<'a> Cursor<'a> {
-    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (head, tail) = self.0.split_at_checked(length)?;
-        self.0 = tail;
-        Some(head)
-    }
-
-    fn u8(&mut self) -> Option<u8> {
-        self.take(1)?.first().copied()
-    }
-
-    fn u16(&mut self) -> Option<u16> {
-        self.take(2)?.try_into().ok().map(u16::from_be_bytes)
-    }
-
-    fn u24(&mut self) -> Option<usize> {
-        let bytes = self.take(3)?;
-        Some(
-            bytes
-                .iter()
-                .fold(0, |sum, byte| sum << 8 | usize::from(*byte)),
-        )
-    }
+/// Skips bytes that have a length of type `L` in front.
+fn skip<L: Length>(from: &mut &[u8]) -> Option<()> {
+    Prefixed::<L>::parse(from, |_| Some(()))
 }
 
 #[cfg(test)]

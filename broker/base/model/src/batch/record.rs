@@ -1,6 +1,6 @@
 //! Decodes one record in place, and checks it against the batch's header and the previous record.
 
-use super::varint::Cursor;
+use super::varint::RecordFields as _;
 use super::{BadRecord, BatchHeader, BatchRefused, TimestampType};
 
 /// A record whose fields point into the batch. Its headers were validated, so iterating them cannot fail.
@@ -50,10 +50,7 @@ impl Walk {
     }
 
     /// Takes the next record off the front of `rest`.
-    pub(crate) fn next<'a>(
-        &mut self,
-        rest: &mut Cursor<'a>,
-    ) -> Result<RecordRef<'a>, BatchRefused> {
+    pub(crate) fn next<'a>(&mut self, rest: &mut &'a [u8]) -> Result<RecordRef<'a>, BatchRefused> {
         take_frame(rest)
             .and_then(|body| self.decode(body))
             .map_err(|why| why.at(self.index))
@@ -61,7 +58,7 @@ impl Walk {
 
     /// Decodes the next record from `body`, the bytes that follow the record's length prefix.
     fn decode<'a>(&mut self, body: &'a [u8]) -> Result<RecordRef<'a>, BadRecord> {
-        let mut fields = Cursor::new(body);
+        let mut fields = body;
         // Kafka defines no record attributes, so this byte is kept but ignored.
         let _attributes = fields.byte()?;
         let timestamp_delta = fields.varlong()?;
@@ -71,11 +68,11 @@ impl Walk {
         let count = fields.varint()?;
         let header_count =
             u32::try_from(count).map_err(|_| BadRecord::Negative { length: count })?;
-        let headers = fields.rest();
+        let headers = fields;
         walk_headers(&mut fields, header_count)?;
-        if fields.left() > 0 {
+        if !fields.is_empty() {
             return Err(BadRecord::Leftover {
-                bytes: fields.left(),
+                bytes: fields.len(),
             });
         }
         let timestamp_ms = self.time(timestamp_delta)?;
@@ -124,15 +121,15 @@ impl Walk {
 }
 
 /// Takes one length-prefixed record.
-fn take_frame<'a>(rest: &mut Cursor<'a>) -> Result<&'a [u8], BadRecord> {
+fn take_frame<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], BadRecord> {
     let length = rest.varint()?;
     let bytes = usize::try_from(length).map_err(|_| BadRecord::Negative { length })?;
-    rest.take(bytes)
+    rest.slice(bytes)
 }
 
 /// Validates the headers. A forged count is harmless: each header takes at least two bytes, so the loop stops at the
 /// end of the input.
-fn walk_headers(fields: &mut Cursor<'_>, count: u32) -> Result<(), BadRecord> {
+fn walk_headers(fields: &mut &[u8], count: u32) -> Result<(), BadRecord> {
     for _ in 0..count {
         if fields.nullable()?.is_none() {
             return Err(BadRecord::Negative { length: -1 });

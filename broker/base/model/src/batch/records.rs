@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::record::{RecordRef, Walk};
 use super::unpack::unpack;
-use super::varint::Cursor;
+use super::varint::RecordFields as _;
 use super::{BatchHeader, BatchRefused, Compression, HEADER_BYTES};
 use crate::Offset;
 use crate::native::split_whole;
@@ -56,7 +56,7 @@ impl Headers {
     pub fn iter(&self) -> HeadersIter<'_> {
         HeadersIter {
             headers: self,
-            rest: Cursor::new(&self.encoded),
+            rest: &self.encoded,
             left: self.count,
         }
     }
@@ -111,7 +111,7 @@ impl<'a> IntoIterator for &'a Headers {
 #[derive(Clone, Debug)]
 pub struct HeadersIter<'a> {
     headers: &'a Headers,
-    rest: Cursor<'a>,
+    rest: &'a [u8],
     left: u32,
 }
 
@@ -256,13 +256,13 @@ impl Progress {
         if self.ended {
             return None;
         }
-        let mut rest = Cursor::new(bytes.get(self.read..).unwrap_or_default());
+        let mut rest = bytes.get(self.read..).unwrap_or_default();
         if self.walk.left() == 0 {
             self.ended = true;
-            return self.walk.finish(rest.left()).err().map(Err);
+            return self.walk.finish(rest.len()).err().map(Err);
         }
         let record = self.walk.next(&mut rest);
-        self.read = bytes.len() - rest.left();
+        self.read = bytes.len() - rest.len();
         self.ended = record.is_err();
         Some(record)
     }

@@ -12,7 +12,7 @@ use super::header::{CRC_START, put_header, seal};
 use super::pack::pack;
 use super::record::{RecordRef, Walk};
 use super::records::Body;
-use super::varint::{Cursor, VARINT_BYTES_MAX, put_varint, varint_len};
+use super::varint::{RecordFields as _, VARINT_BYTES_MAX, put_varint, varint_len};
 use super::{BatchHeader, Compression, HEADER_BYTES, ThinRefused, TimestampType};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::native::{HEADER_PUBLISHER, split_whole};
@@ -29,20 +29,20 @@ pub fn thin(batch: &Bytes, stay: &[bool]) -> Result<Option<BytesMut>, ThinRefuse
     let codec = header.compression()?;
     let records = Body::new(&header, batch)?.bytes;
     let mut walk = Walk::new(&header);
-    let mut rest = Cursor::new(&records);
+    let mut rest = &*records;
     let mut kept = KeptRecords::new(records.len());
     let mut stay = stay.iter();
     let mut publisher = None;
     let mut is_first = header.is_internal();
     while walk.left() > 0 {
-        let before = rest.rest();
+        let before = rest;
         let record = walk.next(&mut rest)?;
         let stays = stay.next().copied().unwrap_or(true);
         if std::mem::take(&mut is_first) && !stays && split_whole(record.headers).is_none() {
             publisher = publisher_of(&record);
         }
         if stays {
-            let taken = before.len() - rest.left();
+            let taken = before.len() - rest.len();
             let bytes = before.get(..taken).unwrap_or_default();
             match publisher
                 .take()
@@ -53,7 +53,7 @@ pub fn thin(batch: &Bytes, stay: &[bool]) -> Result<Option<BytesMut>, ThinRefuse
             }
         }
     }
-    walk.finish(rest.left())?;
+    walk.finish(rest.len())?;
     if kept.count == 0 {
         return Ok(None);
     }
@@ -62,13 +62,13 @@ pub fn thin(batch: &Bytes, stay: &[bool]) -> Result<Option<BytesMut>, ThinRefuse
 
 /// The encoded header that names the publisher, if the record has it.
 fn publisher_of<'a>(record: &RecordRef<'a>) -> Option<&'a [u8]> {
-    let mut fields = Cursor::new(record.headers);
+    let mut fields = record.headers;
     for _ in 0..record.header_count {
-        let before = fields.rest();
+        let before = fields;
         let key = fields.nullable().ok()?;
         fields.nullable().ok()?;
         if key == Some(HEADER_PUBLISHER) {
-            return before.get(..before.len() - fields.left());
+            return before.get(..before.len() - fields.len());
         }
     }
     None
@@ -76,15 +76,14 @@ fn publisher_of<'a>(record: &RecordRef<'a>) -> Option<&'a [u8]> {
 
 /// Re-encodes a record with `header` before its own headers.
 fn with_header(bytes: &[u8], record: &RecordRef<'_>, header: &[u8]) -> Option<BytesMut> {
-    let mut fields = Cursor::new(bytes);
-    fields.varint().ok()?;
-    let body = fields.rest();
+    let mut body = bytes;
+    body.varint().ok()?;
     let count = i64::from(record.header_count);
     let tail = varint_len(count) + record.headers.len();
     let (front, back) = body.split_at_checked(body.len().checked_sub(tail)?)?;
-    let (old_count, headers) = back.split_at_checked(varint_len(count))?;
+    let (mut old_count, headers) = back.split_at_checked(varint_len(count))?;
     // Give up unless the header count uses its shortest varint encoding. The broker always writes that form.
-    if Cursor::new(old_count).varint().ok().map(i64::from) != Some(count) {
+    if old_count.varint().ok().map(i64::from) != Some(count) {
         return None;
     }
     let body = front.len() + varint_len(count + 1) + header.len() + headers.len();

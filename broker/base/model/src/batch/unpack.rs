@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 
-use super::varint::{Cursor, VARINT_BYTES_MAX};
+use super::varint::{RecordFields as _, VARINT_BYTES_MAX};
 use super::{BatchRefused, Compression};
 use crate::limits::{
     UNPACKED_BYTES_FREE, UNPACKED_BYTES_MAX, UNPACKED_RATIO_MAX, ZSTD_WINDOW_LOG_MAX,
@@ -149,14 +149,14 @@ impl<'a> Window<'a> {
     /// Decompresses and returns enough bytes to cover the next record, or all that remain if it is truncated.
     pub(super) fn show_record(&mut self) -> Result<&[u8], BatchRefused> {
         self.show(VARINT_BYTES_MAX)?;
-        let mut head = Cursor::new(self.visible());
-        let before = head.left();
+        let mut head = self.visible();
+        let before = head.len();
         // An invalid or negative length is not an error here. The caller reports it when it decodes the record.
         let length = head
             .varint()
             .ok()
             .and_then(|length| usize::try_from(length).ok());
-        let field = before - head.left();
+        let field = before - head.len();
         self.show(length.unwrap_or(0).saturating_add(field))?;
         Ok(self.visible())
     }

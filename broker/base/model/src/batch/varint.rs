@@ -1,8 +1,9 @@
-//! Encodes Kafka's zigzag varints, and reads fields with bounds checks.
+//! Encodes Kafka's zigzag varints, and reads the fields of a record.
 
 use bytes::BytesMut;
 
 use super::BadRecord;
+use crate::codec::Cursor as _;
 
 /// The maximum encoded size of a 64-bit varint.
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
@@ -41,38 +42,30 @@ fn unzigzag(raw: u64) -> i64 {
     ((raw >> 1) as i64) ^ -((raw & 1) as i64)
 }
 
-/// Takes fields off the front of a slice.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Cursor<'a> {
-    rest: &'a [u8],
+/// Takes a record's fields off the front of a slice. Byte strings borrow from the slice.
+pub(crate) trait RecordFields<'a> {
+    fn byte(&mut self) -> Result<u8, BadRecord>;
+
+    fn slice(&mut self, bytes: usize) -> Result<&'a [u8], BadRecord>;
+
+    fn varlong(&mut self) -> Result<i64, BadRecord>;
+
+    fn varint(&mut self) -> Result<i32, BadRecord>;
+
+    /// Reads a length-prefixed byte string. A length of -1 means null.
+    fn nullable(&mut self) -> Result<Option<&'a [u8]>, BadRecord>;
 }
 
-impl<'a> Cursor<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes }
+impl<'a> RecordFields<'a> for &'a [u8] {
+    fn byte(&mut self) -> Result<u8, BadRecord> {
+        self.field().ok_or(BadRecord::Cut)
     }
 
-    pub(crate) fn left(&self) -> usize {
-        self.rest.len()
+    fn slice(&mut self, bytes: usize) -> Result<&'a [u8], BadRecord> {
+        self.split_off(..bytes).ok_or(BadRecord::Cut)
     }
 
-    pub(crate) fn rest(&self) -> &'a [u8] {
-        self.rest
-    }
-
-    pub(crate) fn byte(&mut self) -> Result<u8, BadRecord> {
-        let (first, rest) = self.rest.split_first().ok_or(BadRecord::Cut)?;
-        self.rest = rest;
-        Ok(*first)
-    }
-
-    pub(crate) fn take(&mut self, bytes: usize) -> Result<&'a [u8], BadRecord> {
-        let (taken, rest) = self.rest.split_at_checked(bytes).ok_or(BadRecord::Cut)?;
-        self.rest = rest;
-        Ok(taken)
-    }
-
-    pub(crate) fn varlong(&mut self) -> Result<i64, BadRecord> {
+    fn varlong(&mut self) -> Result<i64, BadRecord> {
         let mut raw = 0_u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -89,7 +82,7 @@ impl<'a> Cursor<'a> {
         Err(BadRecord::Number)
     }
 
-    pub(crate) fn varint(&mut self) -> Result<i32, BadRecord> {
+    fn varint(&mut self) -> Result<i32, BadRecord> {
         let mut raw = 0_u32;
         for shift in (0..32).step_by(7) {
             let byte = self.byte()?;
@@ -106,13 +99,12 @@ impl<'a> Cursor<'a> {
         Err(BadRecord::Number)
     }
 
-    /// Reads a length-prefixed byte string. A length of -1 means null.
-    pub(crate) fn nullable(&mut self) -> Result<Option<&'a [u8]>, BadRecord> {
+    fn nullable(&mut self) -> Result<Option<&'a [u8]>, BadRecord> {
         match self.varint()? {
             -1 => Ok(None),
             length => {
                 let bytes = usize::try_from(length).map_err(|_| BadRecord::Negative { length })?;
-                self.take(bytes).map(Some)
+                self.slice(bytes).map(Some)
             }
         }
     }
@@ -158,24 +150,24 @@ mod tests {
     #[test]
     fn numbers_that_do_not_end_or_do_not_fit_are_refused() {
         let endless = [0xff; 16];
-        assert_eq!(Cursor::new(&endless).varint(), Err(BadRecord::Number));
-        assert_eq!(Cursor::new(&endless).varlong(), Err(BadRecord::Number));
+        assert_eq!(endless.as_slice().varint(), Err(BadRecord::Number));
+        assert_eq!(endless.as_slice().varlong(), Err(BadRecord::Number));
         let wide = [0xff, 0xff, 0xff, 0xff, 0x1f];
-        assert_eq!(Cursor::new(&wide).varint(), Err(BadRecord::Number));
-        assert_eq!(Cursor::new(&[0x80]).varint(), Err(BadRecord::Cut));
-        assert_eq!(Cursor::new(&[]).varlong(), Err(BadRecord::Cut));
+        assert_eq!(wide.as_slice().varint(), Err(BadRecord::Number));
+        assert_eq!([0x80_u8].as_slice().varint(), Err(BadRecord::Cut));
+        assert_eq!(b"".as_slice().varlong(), Err(BadRecord::Cut));
     }
 
     #[test]
     fn a_length_beyond_the_input_is_refused() {
         let mut claims = encoded(i64::from(i32::MAX));
         claims.push(7);
-        assert_eq!(Cursor::new(&claims).nullable(), Err(BadRecord::Cut));
+        assert_eq!(claims.as_slice().nullable(), Err(BadRecord::Cut));
         assert_eq!(
-            Cursor::new(&encoded(-2)).nullable(),
+            encoded(-2).as_slice().nullable(),
             Err(BadRecord::Negative { length: -2 })
         );
-        assert_eq!(Cursor::new(&encoded(-1)).nullable(), Ok(None));
+        assert_eq!(encoded(-1).as_slice().nullable(), Ok(None));
     }
 
     proptest! {
@@ -184,15 +176,15 @@ mod tests {
             let bytes = encoded(value);
             prop_assert_eq!(bytes.len(), varint_len(value));
             prop_assert!(bytes.len() <= VARINT_BYTES_MAX);
-            let mut cursor = Cursor::new(&bytes);
+            let mut cursor = bytes.as_slice();
             prop_assert_eq!(cursor.varlong(), Ok(value));
-            prop_assert_eq!(cursor.left(), 0);
+            prop_assert!(cursor.is_empty());
         }
 
         #[test]
         fn every_i32_round_trips(value: i32) {
             let bytes = encoded(i64::from(value));
-            prop_assert_eq!(Cursor::new(&bytes).varint(), Ok(value));
+            prop_assert_eq!(bytes.as_slice().varint(), Ok(value));
         }
     }
 }

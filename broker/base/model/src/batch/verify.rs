@@ -3,7 +3,6 @@
 use super::header::CRC_START;
 use super::record::Walk;
 use super::unpack::Window;
-use super::varint::Cursor;
 use super::{BatchHeader, BatchRefused, Compression, HEADER_BYTES, TimestampType};
 
 /// Computes a CRC-32C. This lets other data that is stored with a log use the same checksum as batches.
@@ -102,12 +101,12 @@ fn walk(header: &BatchHeader, batch: &[u8]) -> Result<Option<i64>, BatchRefused>
 
 fn walk_slice(header: &BatchHeader, records: &[u8]) -> Result<Option<i64>, BatchRefused> {
     let mut walk = Walk::new(header);
-    let mut rest = Cursor::new(records);
+    let mut rest = records;
     let mut latest = None;
     while walk.left() > 0 {
         latest = latest.max(Some(walk.next(&mut rest)?.timestamp_ms));
     }
-    walk.finish(rest.left())?;
+    walk.finish(rest.len())?;
     Ok(latest)
 }
 
@@ -118,9 +117,9 @@ fn walk_window(header: &BatchHeader, mut window: Window<'_>) -> Result<Option<i6
     let mut latest = None;
     while walk.left() > 0 {
         let visible = window.show_record()?;
-        let mut rest = Cursor::new(visible);
+        let mut rest = visible;
         let time = walk.next(&mut rest)?.timestamp_ms;
-        let taken = visible.len() - rest.left();
+        let taken = visible.len() - rest.len();
         latest = latest.max(Some(time));
         window.advance(taken);
     }

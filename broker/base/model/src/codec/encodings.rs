@@ -65,7 +65,7 @@ macro_rules! lengths {
     )*};
 }
 
-lengths!(u16, u32, u64);
+lengths!(u8, u16, u32, u64);
 
 impl Length for Varint {
     const LIMIT: usize = usize::MAX;

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::HEADER_SCHEDULE;
-use crate::batch::varint::{Cursor, put_varint, varint_len};
+use crate::batch::varint::{RecordFields as _, put_varint, varint_len};
 use crate::batch::{
     ATTR_INTERNAL, BatchHeader, BatchRefused, Body, HEADER_BYTES, RecordRef, nullable_len, patch,
     put_header, put_nullable, seal,
@@ -85,10 +85,10 @@ fn users_headers<'a>(record: &RecordRef<'a>) -> (u32, &'a [u8]) {
     if let Some((_, users)) = split_whole(record.headers) {
         return (record.header_count.saturating_sub(1), users);
     }
-    let mut fields = Cursor::new(record.headers);
+    let mut fields = record.headers;
     let first = (fields.nullable(), fields.nullable());
     match (first, record.header_count.checked_sub(1)) {
-        ((Ok(Some(HEADER_SCHEDULE)), Ok(_)), Some(left)) => (left, fields.rest()),
+        ((Ok(Some(HEADER_SCHEDULE)), Ok(_)), Some(left)) => (left, fields),
         _ => (0, &[]),
     }
 }

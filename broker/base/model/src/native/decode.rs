@@ -9,7 +9,7 @@ use super::{
     HEADER_PUBLISHER, HEADER_SEQUENCE, InternalHeaders, NativeProducer, Payloads, split_whole,
 };
 use crate::Offset;
-use crate::batch::varint::Cursor;
+use crate::batch::varint::RecordFields as _;
 use crate::batch::{
     BatchHeader, BatchRefused, Body, Compression, HEADER_BYTES, Progress, RecordRef, Walk,
 };
@@ -229,18 +229,18 @@ pub fn internal_headers(batch: &[u8]) -> Result<InternalHeaders<'_>, BatchRefuse
         });
     }
     let need = header.total_bytes();
-    let records = batch.get(HEADER_BYTES..need).ok_or(BatchRefused::Short {
+    let mut records = batch.get(HEADER_BYTES..need).ok_or(BatchRefused::Short {
         have: batch.len(),
         need,
     })?;
-    let first = Walk::new(&header).next(&mut Cursor::new(records))?;
+    let first = Walk::new(&header).next(&mut records)?;
     if let Some((sequence, _)) = split_whole(first.headers) {
         found.sequence = sequence
             .map(|it| read_sequence(&header, Some(it)))
             .transpose()?;
         return Ok(found);
     }
-    let mut fields = Cursor::new(first.headers);
+    let mut fields = first.headers;
     for _ in 0..first.header_count {
         let key = fields.nullable().map_err(|why| why.at(0))?;
         let value = fields.nullable().map_err(|why| why.at(0))?;

@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use super::NativeProducer;
 use super::digest::Digest;
 use super::encode::low_31_bits;
-use crate::batch::varint::Cursor;
+use crate::batch::varint::RecordFields as _;
 use crate::batch::{
     BatchBuilder, BatchOptions, BatchRefused, BuildRefused, ProducerStamp, Records,
 };
@@ -70,13 +70,13 @@ pub fn digest_whole_records(batch: &Bytes) -> Result<u64, BatchRefused> {
 /// Splits the encoded headers of a record in an internal batch into the value of "##" and the user's headers. `None` if
 /// they do not begin with "##".
 pub(crate) fn split_whole(headers: &[u8]) -> Option<(Option<&[u8]>, &[u8])> {
-    let mut fields = Cursor::new(headers);
+    let mut fields = headers;
     fields
         .nullable()
         .ok()?
         .filter(|name| *name == HEADER_WHOLE)?;
     let sequence = fields.nullable().ok()?;
-    Some((sequence, fields.rest()))
+    Some((sequence, fields))
 }
 
 #[cfg(test)]

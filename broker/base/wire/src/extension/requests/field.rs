@@ -31,36 +31,22 @@ pub(in crate::extension) trait Flagged: Sized {
     fn read(set: bool, cursor: &mut Cursor, field: &'static str) -> Result<Self, Malformed>;
 }
 
-macro_rules! number {
-    ($type:ty, $read:ident) => {
-        impl Field for $type {
+macro_rules! integers {
+    ($($integer:ty),*) => {$(
+        impl Field for $integer {
             fn put(&self, into: &mut BytesMut, _field: &'static str) -> Result<(), PublishTooLong> {
                 into.extend_from_slice(&self.to_be_bytes());
                 Ok(())
             }
 
             fn read(cursor: &mut Cursor, field: &'static str) -> Result<Self, Malformed> {
-                cursor.$read(field)
+                cursor.integer(field)
             }
         }
-    };
+    )*};
 }
 
-number!(u16, u16);
-number!(u32, u32);
-number!(u64, u64);
-number!(i64, i64);
-
-impl Field for i16 {
-    fn put(&self, into: &mut BytesMut, _field: &'static str) -> Result<(), PublishTooLong> {
-        into.put_i16(*self);
-        Ok(())
-    }
-
-    fn read(cursor: &mut Cursor, field: &'static str) -> Result<Self, Malformed> {
-        cursor.u16(field).map(u16::cast_signed)
-    }
-}
+integers!(u16, u32, u64, i16, i64);
 
 /// Encoded as a four-byte length and the bytes.
 impl Field for Bytes {
