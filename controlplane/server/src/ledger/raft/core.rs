@@ -266,8 +266,7 @@ impl Core {
         Ok(())
     }
 
-    /// From now on, raises this member's term only if a majority would vote for it. Older releases do not know the
-    /// message that asks them.
+    /// From now on, raises this member's term only if a majority would vote for it.
     pub fn enable_pre_vote(&self) {
         self.raft.runtime_config().pre_vote(true);
     }

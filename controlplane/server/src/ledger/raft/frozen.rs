@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_messages_of_older_releases_are_read_and_written_unchanged() {
+    fn messages_keep_their_json_form() {
         let leader_id = json!({ "term": 7, "node_id": 2 });
         let vote = json!({ "leader_id": leader_id, "committed": true });
         let id = json!({ "leader_id": leader_id, "index": 41 });

@@ -16,7 +16,7 @@ use super::lateness::Lateness;
 /// One failed probe proves nothing, because this process may have been paused.
 const FAILED_PROBES_MIN: u32 = 2;
 
-/// A member's view of the other voters. Older releases send none, and the default holds no member back.
+/// A member's view of the other voters. The default holds no member back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct View {
     /// The voters that do not answer the member's probes.

@@ -46,7 +46,7 @@ pub(crate) enum PeerRequest {
     },
     /// Raft: requests a vote.
     Vote(Candidate),
-    /// Raft: asks whether the receiver would grant a vote. Older releases refuse it as malformed.
+    /// Raft: asks whether the receiver would grant a vote.
     PreVote(Candidate),
     /// Raft: starts a snapshot transfer. The reply is [`Reply::Have`].
     SnapshotBegin {

@@ -314,13 +314,9 @@ impl RaftNetworkV2<Types> for Connection {
         rpc: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, Rpc> {
-        match self.ask_for_vote(PeerRequest::PreVote, &rpc).await {
-            // A member of an older release decides in the real election.
-            Err(PeerFailed::Refused(Refused::Not { code, .. })) if code == "malformed" => {
-                Ok(VoteResponse::new(rpc.vote, None, true))
-            }
-            answer => answer.map_err(unreachable),
-        }
+        self.ask_for_vote(PeerRequest::PreVote, &rpc)
+            .await
+            .map_err(unreachable)
     }
 
     async fn full_snapshot(

@@ -131,11 +131,7 @@ impl RaftDir {
         };
         let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
         let json = lines.next().unwrap_or_default();
-        // The checksum line is optional, because earlier builds did not write it.
-        if lines
-            .next()
-            .is_some_and(|sum| sum != sum_of(json).as_bytes())
-        {
+        if lines.next() != Some(sum_of(json).as_bytes()) {
             return Err(unreadable("it is damaged: checksum mismatch".into()));
         }
         let read = serde_json::from_slice(json);
@@ -266,14 +262,5 @@ mod tests {
         }
         let read = at(&disk).read::<(u64, String, u64)>("vote.json");
         assert_eq!(read, Ok(Some((7, "voted for".to_owned(), 12))));
-    }
-
-    #[test]
-    fn an_older_file_without_a_checksum_is_read() {
-        let disk = SimDisk::new(1);
-        let raft_dir = RaftDir::new(Arc::new(disk.fork()), Path::new("/data"));
-        durable::create_dirs(&*raft_dir.disk, &raft_dir.root).unwrap();
-        durable::replace(&*raft_dir.disk, &raft_dir.file("old.json"), b"[7]").unwrap();
-        assert_eq!(raft_dir.read("old.json"), Ok(Some(vec![7])));
     }
 }

@@ -71,7 +71,7 @@ impl Core {
             measure(
                 "gauge",
                 "felix_meta_raft_pre_vote",
-                "1 once the cluster is finalized, and this member starts only elections that it can win.",
+                "Always 1: this member starts only elections that it can win.",
                 self.raft.runtime_config().is_pre_vote_enabled().into(),
             ),
             measure(
