@@ -28,7 +28,7 @@ use crate::limits::{
 pub struct Config {
     /// The directory for the ledger and the private keys. Only this process's user may read it.
     pub data_dir: PathBuf,
-    /// The catalogue's storage: `raft`, `postgres`, `disk`, or `memory`, which is lost on exit. The default is
+    /// The catalogue's storage: `raft` (or `disk`), `postgres`, or `memory`, which is lost on exit. The default is
     /// `postgres` if `postgres_url` is set, and `raft` otherwise.
     pub storage_backend: Option<StorageBackend>,
     /// The URL of the PostgreSQL database, as `postgres://user:password@host:5432/database`. Separate several hosts
@@ -144,7 +144,7 @@ pub struct Config {
 pub enum StorageBackend {
     /// Replicated with Raft on the disks of one, three or five processes.
     Raft,
-    /// On the local disk of one process.
+    /// Another name for `raft`.
     Disk,
     /// In a PostgreSQL database that any number of processes share.
     Postgres,
@@ -387,11 +387,12 @@ impl Config {
     /// The kind of ledger that keeps the catalogue.
     #[must_use]
     pub fn backend(&self) -> StorageBackend {
-        let inferred = match self.postgres_url.is_empty() {
-            true => StorageBackend::Raft,
-            false => StorageBackend::Postgres,
-        };
-        self.storage_backend.unwrap_or(inferred)
+        match self.storage_backend {
+            Some(StorageBackend::Disk) => StorageBackend::Raft,
+            Some(backend) => backend,
+            None if self.postgres_url.is_empty() => StorageBackend::Raft,
+            None => StorageBackend::Postgres,
+        }
     }
 
     fn read_files(&mut self) -> Result<(), ConfigRefused> {

@@ -22,7 +22,7 @@ use crate::http;
 use crate::installation::Installation;
 use crate::ledger::raft::peers::ServeFailed;
 use crate::ledger::raft::{Core, RaftRefused};
-use crate::ledger::{AddressRefused, MemoryLedger, OpenFailed, PostgresRefused};
+use crate::ledger::{AddressRefused, MemoryLedger, PostgresRefused};
 use crate::limits::DRAIN_TIME;
 use crate::listeners::{ListenerTls, TlsRefused, certificates, serve};
 use crate::liveness::time::follow_brokers;
@@ -46,9 +46,6 @@ pub enum RunFailed {
     /// The data directory belongs to another node or cluster, or is in use.
     #[error(transparent)]
     Refused(#[from] DataDirRefused),
-    /// The ledger cannot be opened.
-    #[error(transparent)]
-    Ledger(#[from] OpenFailed),
     /// The database URL is invalid.
     #[error(transparent)]
     Address(#[from] AddressRefused),

@@ -9,7 +9,7 @@ use felix_model::{ClusterId, NodeId};
 
 use crate::config::{Config, StorageBackend};
 use crate::ledger::raft::{Core, RAFT, RaftLedger};
-use crate::ledger::{Address, DiskLedger, Ledger, MemoryLedger, PostgresLedger};
+use crate::ledger::{Address, Ledger, LedgerCopy, MemoryLedger, PostgresLedger};
 use crate::raft_config;
 use crate::server::RunFailed;
 
@@ -38,15 +38,7 @@ pub(crate) fn open_with_member(
             ledger: Box::new(MemoryLedger::new()),
             member: None,
         },
-        StorageBackend::Disk => {
-            no_raft_in(&config.data_dir)?;
-            let dir = data_dir(&config.data_dir, &config.cluster_id)?;
-            OpenLedger {
-                ledger: Box::new(DiskLedger::open(disk_of(&dir)?, dir)?),
-                member: None,
-            }
-        }
-        StorageBackend::Raft => {
+        StorageBackend::Raft | StorageBackend::Disk => {
             let (options, peers) = raft_config::member(config)?;
             let dir = data_dir(&config.data_dir, &config.cluster_id)?;
             let ledger = RaftLedger::open(disk_of(&dir)?, dir, options, peers)?;
@@ -66,12 +58,14 @@ pub(crate) fn open_with_member(
     })
 }
 
-/// Opens or creates the disk ledger of a data directory.
-pub(crate) fn open_dir(dir: &Path, cluster: &ClusterId) -> Result<DiskLedger, RunFailed> {
-    Ok(DiskLedger::open(
-        Arc::new(RealDisk),
-        data_dir(dir, cluster)?,
-    )?)
+/// Opens or creates the copy of a ledger in a data directory. Blocking.
+pub(crate) fn open_copy(dir: &Path, cluster: &ClusterId) -> Result<LedgerCopy, RunFailed> {
+    // The next start would find two ledgers there.
+    if dir.join(RAFT).exists() {
+        return Err(unusable(dir, &"it holds a raft ledger"));
+    }
+    LedgerCopy::open(Arc::new(RealDisk), data_dir(dir, cluster)?)
+        .map_err(|error| unusable(dir, &error))
 }
 
 /// Returns the directory's disk, with preallocated emergency space (ballast) that is released when the disk is full. An
@@ -81,33 +75,16 @@ fn disk_of(dir: &DataDir) -> Result<Arc<dyn Disk>, DataDirRefused> {
     Ok(disk_with_ballast(Arc::new(RealDisk), dir.root())?)
 }
 
-/// Refuses a directory that holds a Raft ledger, because a disk ledger next to it would fork the history.
-fn no_raft_in(dir: &Path) -> Result<(), RunFailed> {
-    match dir.join(RAFT).exists() {
-        false => Ok(()),
-        true => Err(RunFailed::DataDir {
-            dir: dir.display().to_string(),
-            detail: "it holds a raft ledger (storage_backend = \"raft\")".into(),
-        }),
-    }
-}
-
 /// Opens or creates a data directory, and locks it.
 fn data_dir(dir: &Path, cluster: &ClusterId) -> Result<DataDir, RunFailed> {
     private_dir(dir)?;
-    let node = NodeId::new(NODE).map_err(|error| RunFailed::DataDir {
-        dir: dir.display().to_string(),
-        detail: error.to_string(),
-    })?;
+    let node = NodeId::new(NODE).map_err(|error| unusable(dir, &error))?;
     Ok(DataDir::open(&RealDisk, dir, cluster, &node)?)
 }
 
 /// Creates the directory and makes it readable only by its owner, because it holds private keys.
 fn private_dir(dir: &Path) -> Result<(), RunFailed> {
-    let failed = |error: std::io::Error| RunFailed::DataDir {
-        dir: dir.display().to_string(),
-        detail: error.to_string(),
-    };
+    let failed = |error: std::io::Error| unusable(dir, &error);
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -119,4 +96,11 @@ fn private_dir(dir: &Path) -> Result<(), RunFailed> {
         std::fs::set_permissions(dir, permissions).map_err(failed)?;
     }
     Ok(())
+}
+
+fn unusable(dir: &Path, why: &dyn std::fmt::Display) -> RunFailed {
+    RunFailed::DataDir {
+        dir: dir.display().to_string(),
+        detail: why.to_string(),
+    }
 }

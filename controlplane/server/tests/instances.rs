@@ -15,7 +15,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::support::{Process, bootstrap, command, create, http, made, names};
+use crate::support::{
+    Process, bootstrap, command, copy_ledger, create, http, made, names, tenant_with_operator,
+};
 use test_server::TestServer;
 
 /// The password in the URL. The server ignores it, and the tests only check that it is never shown.
@@ -160,9 +162,9 @@ async fn metadata_goes_to_a_database_and_back_byte_for_byte() {
     // Migrating from the wrong backend fails.
     let nothing = run(
         &[old, database],
-        &["migrate", "--from", "disk", "--to", "postgres"],
+        &["migrate", "--from", "postgres", "--to", "raft"],
     );
-    assert!(nothing.unwrap_err().contains("holds a raft ledger"));
+    assert!(nothing.unwrap_err().contains("nothing was moved"));
     run(
         &[old, database],
         &["migrate", "--from", "raft", "--to", "postgres"],
@@ -190,7 +192,7 @@ async fn metadata_goes_to_a_database_and_back_byte_for_byte() {
     // A restore into a non-empty ledger is refused.
     let refused = run(&[new], &["restore", &at("one")]).unwrap_err();
     assert!(refused.contains("only an empty one"), "{refused}");
-    // A backup also restores into a disk ledger, which the next start migrates to Raft.
+    // `disk` is another name for `raft`.
     let disk = ("FELIX_CONTROLPLANE_DATA_DIR", &*disk);
     let kind = ("FELIX_CONTROLPLANE_STORAGE_BACKEND", "disk");
     run(&[disk, kind], &["restore", &at("two")]).unwrap();
@@ -226,9 +228,11 @@ async fn a_restored_cluster_carries_out_its_plan_in_postgres() {
     );
     let data = ("FELIX_CONTROLPLANE_DATA_DIR", dir.path().to_str().unwrap());
     let database = ("FELIX_CONTROLPLANE_POSTGRES_URL", &*url);
-    let mut process = Process::start(&[data, ("FELIX_CONTROLPLANE_STORAGE_BACKEND", "disk")]);
-    let token = bootstrap(&http, &process).await;
+    let original = tempfile::tempdir().unwrap();
+    let mut process = Process::start(&[(data.0, original.path().to_str().unwrap())]);
+    let token = tenant_with_operator(&http, &process).await;
     made(&http, &process.api, &token, "orders").await;
+    copy_ledger(&http, &process, &token, data.1).await;
     process.kill();
     // `felixctl cluster restore` leaves a disk ledger with this file.
     let plan = dir.path().join("restore.json");

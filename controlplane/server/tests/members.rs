@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::cluster::{Cluster, ready};
-use crate::support::{Process, command, create, http, made, names, settled, tenant_with_operator};
+use crate::support::{
+    Process, command, copy_ledger, create, http, made, names, settled, tenant_with_operator,
+};
 use serde_json::{Value, json};
 
 /// Forms a cluster whose members authenticate with a token.
@@ -187,16 +189,18 @@ async fn a_disk_ledger_migrates_to_raft_with_all_its_records() {
         ("FELIX_CONTROLPLANE_DATA_DIR", dir),
         ("FELIX_CONTROLPLANE_STORAGE_BACKEND", "disk"),
     ];
-    let mut before = Process::start(&disk);
+    let original = tempfile::tempdir().unwrap();
+    let original = original.path().to_str().unwrap();
+    let before = Process::start(&[("FELIX_CONTROLPLANE_DATA_DIR", original)]);
     let token = tenant_with_operator(&http, &before).await;
     for n in 0..20 {
         made(&http, &before.api, &token, &format!("s{n}")).await;
     }
     let held = names(&http, &before.api, &token).await;
-    before.kill();
+    copy_ledger(&http, &before, &token, dir).await;
     drop(before);
     for _ in 0..2 {
-        let mut after = Process::start(&[("FELIX_CONTROLPLANE_DATA_DIR", dir)]);
+        let mut after = Process::start(&disk);
         assert_eq!(names(&http, &after.api, &token).await, held);
         after.kill();
     }

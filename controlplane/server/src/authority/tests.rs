@@ -249,7 +249,12 @@ async fn private_keys_never_appear_in_the_catalogue_history_or_debug_output() {
 #[tokio::test]
 async fn a_running_ledger_is_trimmed_and_its_past_is_still_read() {
     let dir = tempfile::tempdir().unwrap();
-    let open = || start(crate::storage::open_dir(dir.path(), &"test".parse().unwrap()).unwrap());
+    let config = crate::Config {
+        data_dir: dir.path().into(),
+        ..crate::Config::default()
+    };
+    let ledger = || crate::storage::open(&config, config.backend()).unwrap();
+    let open = || Authority::start(ledger()).unwrap();
     let (authority, name) = (open(), |n| format!("t{n}"));
     for hundred in 0..=crate::limits::SNAPSHOT_ENTRIES / 100 {
         let mut writes = tokio::task::JoinSet::new();
@@ -265,7 +270,7 @@ async fn a_running_ledger_is_trimmed_and_its_past_is_still_read() {
     );
     authority.ended().await;
     assert!(
-        std::fs::read_dir(dir.path().join("ledger.archive"))
+        std::fs::read_dir(dir.path().join("raft/records.archive"))
             .unwrap()
             .count()
             > 0

@@ -96,7 +96,7 @@ fn the_backend_is_raft_unless_a_database_or_another_backend_is_set() {
     assert_eq!(backend(""), StorageBackend::Raft);
     assert_eq!(backend(url), StorageBackend::Postgres);
     let disk = format!("{url}storage_backend = \"disk\"");
-    assert_eq!(backend(&disk), StorageBackend::Disk);
+    assert_eq!(backend(&disk), StorageBackend::Raft);
     let memory = "storage_backend = \"memory\"";
     assert_eq!(backend(memory), StorageBackend::Memory);
 }

@@ -14,9 +14,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 mod archive;
+mod batch;
 #[cfg(test)]
 pub(crate) mod contract;
-mod disk;
+mod copy;
 mod memory;
 mod postgres;
 pub mod raft;
@@ -25,7 +26,7 @@ mod refreshes;
 mod snapshot_file;
 mod whole;
 
-pub use disk::{DiskLedger, OpenFailed};
+pub(crate) use copy::LedgerCopy;
 pub use memory::MemoryLedger;
 pub use postgres::{Address, AddressRefused, PostgresLedger, PostgresRefused};
 pub(crate) use refreshes::{NONCE_PREFIX, store_refreshes};
@@ -171,7 +172,7 @@ pub trait Ledger: Send + Sync + Debug + 'static {
 /// Whether a ledger is ready, and who leads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LedgerStatus {
-    /// `memory`, `disk`, `postgres` or `raft`.
+    /// `memory`, `postgres` or `raft`.
     pub kind: &'static str,
     /// This process's member name, or empty if the ledger has no members.
     pub member: String,

@@ -5,13 +5,16 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use felix_journal::{AppendFailed, Disk, Log, LogOptions, OpenRefused};
-use felix_model::{Generation, Records};
+use felix_journal::{Disk, Log, LogOptions, OpenRefused};
+use felix_model::Records;
 
-use super::disk::batch_of;
+use super::batch::{self, failed};
 use super::refreshes::{Refresh, RefreshChange, RefreshTable};
 use super::{AppendRefused, NotWhole, ReadFailed, whole};
 use crate::limits::REPLAY_BYTES;
+
+/// The name of the log's directory.
+pub(crate) const REFRESHES: &str = "refreshes";
 
 /// A smaller log is not worth compacting.
 const OUTDATED_MIN: usize = 500;
@@ -25,7 +28,7 @@ const OPTIONS: LogOptions = LogOptions {
 pub(crate) struct RefreshLog {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// `None` until the first change, so that nothing new is stored before `cluster finalize`.
+    /// `None` until the first change.
     log: Option<Log>,
     table: RefreshTable,
     /// How many refreshes and removals the log holds.
@@ -101,12 +104,7 @@ impl RefreshLog {
     }
 
     fn append(&mut self, change: &RefreshChange) -> Result<(), AppendRefused> {
-        let log = self.log()?;
-        let batch = batch_of(&[change.to_json().into()], log.end(), Generation(0));
-        match log.append(&[batch.map_err(failed)?]) {
-            Err(AppendFailed::Full) => return Err(AppendRefused::Full),
-            appended => appended.map_err(failed)?,
-        }
+        batch::append(self.log()?, &[change.to_json().into()])?;
         self.logged += change.len();
         Ok(())
     }
@@ -132,10 +130,6 @@ impl RefreshLog {
             Err(error) => Err(failed(error)),
         }
     }
-}
-
-fn failed(error: impl std::error::Error) -> AppendRefused {
-    AppendRefused::Failed(error.to_string())
 }
 
 #[cfg(test)]

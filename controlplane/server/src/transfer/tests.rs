@@ -23,7 +23,7 @@ fn a_backup_restored_elsewhere_has_every_record_byte_for_byte() {
     // Restoring again is harmless, and resumes an interrupted attempt.
     assert_eq!(restore(&place.config("new"), &file).unwrap(), done);
     let half = place.config("half");
-    let ledger = storage::open(&half, StorageBackend::Disk).unwrap();
+    let ledger = storage::open(&half, StorageBackend::Raft).unwrap();
     ledger.append(Revision(0), &records[..2]).unwrap();
     ledger.close();
     restore(&half, &file).unwrap();
@@ -207,8 +207,8 @@ fn migrating_to_the_same_backend_is_refused() {
     let place = Scratch::new();
     let refused = migrate(
         &place.config("old"),
-        StorageBackend::Disk,
-        StorageBackend::Disk,
+        StorageBackend::Raft,
+        StorageBackend::Raft,
     );
     assert!(matches!(refused, Err(TransferFailed::Same(_))));
 }
@@ -230,9 +230,11 @@ async fn a_copy_of_a_running_ledger_is_a_data_directory_that_opens() {
     let end = felix_model::Offset(u64::MAX);
     let restored = felix_journal::backup::restore(&disk, &from, &place.file("log"), end).unwrap();
     assert_eq!(restored.end.0, done.revision.0);
-    assert_eq!(read(&to), records);
     let again = copy_live(&authority, &config.cluster_id, &to.data_dir).await;
     assert!(matches!(again, Err(TransferFailed::NotEmpty { .. })));
+    assert_eq!(read(&to), records);
+    let again = copy_live(&authority, &config.cluster_id, &to.data_dir).await;
+    assert!(again.unwrap_err().to_string().contains("a raft ledger"));
 }
 
 struct Scratch(TempDir);
@@ -245,7 +247,6 @@ impl Scratch {
     fn config(&self, name: &str) -> Config {
         Config {
             data_dir: self.0.path().join(name),
-            storage_backend: Some(StorageBackend::Disk),
             ..Config::default()
         }
     }

@@ -117,6 +117,13 @@ pub(crate) async fn tenant_with_operator(http: &reqwest::Client, process: &Proce
     bootstrap_with(http, process, spec).await
 }
 
+/// Copies a running ledger into a data directory, in the form that a restore leaves.
+pub(crate) async fn copy_ledger(http: &reqwest::Client, process: &Process, token: &str, to: &str) {
+    let url = format!("http://{}/v1/system/backup?to={to}", process.api);
+    let copied = settled(|| http.post(&url).bearer_auth(token)).await;
+    assert_eq!(copied.status, 200, "{}", copied.body);
+}
+
 async fn bootstrap_with(http: &reqwest::Client, process: &Process, spec: Value) -> String {
     let base = format!(
         "http://{}/internal/bootstrap/tenants/acme",

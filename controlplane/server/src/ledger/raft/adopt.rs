@@ -1,21 +1,30 @@
-//! Migrates a disk ledger into a Raft ledger. Every record is appended, read back and compared, and then the old
-//! directory is renamed. If the migration is interrupted, the next start resumes it.
+//! Migrates a disk ledger into a Raft ledger. A *disk ledger* is the copy that a restore leaves (`ledger/copy.rs`), or
+//! the data of an earlier release's `disk` backend. The latter may have two more parts:
+//!
+//! ```text
+//!   <data_dir>/ledger.archive/    the records that were trimmed from the log
+//!   <data_dir>/ledger.lost        exists if the disk lost acknowledged records
+//! ```
+//!
+//! Every record is appended, read back and compared, and then the old directory is renamed. If the migration is
+//! interrupted, the next start resumes it.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_journal::{Disk, DiskError, LogOptions, OpenRefused, durable};
+use felix_journal::{Disk, DiskError, LogOptions, durable};
 use felix_meta::Revision;
 
 use crate::ledger::archive::Archive;
-use crate::ledger::disk::{LOST, REFRESHES};
-use crate::ledger::refresh_log::RefreshLog;
+use crate::ledger::copy::LEDGER;
+use crate::ledger::refresh_log::{REFRESHES, RefreshLog};
 use crate::ledger::{AppendRefused, Ledger, NotWhole, ReadFailed, store_refreshes, whole};
 
-/// The disk ledger's directory, before and after the migration.
-const OLD: &str = "ledger";
+/// The disk ledger's directory after the migration.
 const ADOPTED: &str = "ledger.adopted";
+const LOST: &str = "ledger.lost";
 
 /// Bytes of records copied at a time.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -23,13 +32,10 @@ const PAGE_BYTES: usize = 1024 * 1024;
 /// Why a disk ledger was not migrated. The disk ledger is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptFailed {
-    /// The disk ledger cannot be opened.
-    #[error("cannot open the disk ledger to migrate it to raft: {0}")]
-    Open(#[from] OpenRefused),
     /// The disk ledger cannot be read.
     #[error("cannot read the disk ledger to migrate it to raft: {0}")]
     Old(ReadFailed),
-    /// The disk ledger lost acknowledged records.
+    /// The disk ledger cannot be opened, or it lost acknowledged records.
     #[error("cannot migrate the disk ledger to raft: {0}")]
     NotWhole(#[from] NotWhole),
     /// The raft ledger cannot be read.
@@ -58,10 +64,15 @@ pub enum AdoptFailed {
     Disk(#[from] DiskError),
 }
 
-/// Whether the data directory holds a disk ledger.
-pub(crate) fn is_there(disk: &dyn Disk, root: &Path) -> bool {
-    disk.list(&root.join(OLD))
-        .is_ok_and(|entries| !entries.is_empty())
+/// Whether the data directory holds a disk ledger. An error must stop the start, or the control plane would begin an
+/// empty ledger beside it.
+pub(crate) fn is_there(disk: &dyn Disk, root: &Path) -> Result<bool, AdoptFailed> {
+    let dir = root.join(LEDGER);
+    match disk.list(&dir) {
+        Ok(entries) => Ok(!entries.is_empty()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(DiskError::new("list", &dir, &error).into()),
+    }
 }
 
 /// Migrates a data directory's disk ledger into `ledger`. Blocking.
@@ -74,12 +85,9 @@ pub(crate) fn adopt(
         verify_bytes: u64::MAX,
         ..LogOptions::default()
     };
-    let (log, _) =
-        whole::open(disk, &root.join(OLD), options, &root.join(LOST)).map_err(|why| match why {
-            NotWhole::Open(why) => AdoptFailed::Open(why),
-            why @ (NotWhole::Lost { .. } | NotWhole::Disk(_)) => AdoptFailed::NotWhole(why),
-        })?;
-    let reader = Archive::open(Arc::clone(disk), &root.join(OLD), log.reader(), log.start());
+    let old = root.join(LEDGER);
+    let (log, _) = whole::open(disk, &old, options, &root.join(LOST))?;
+    let reader = Archive::open(Arc::clone(disk), &old, log.reader(), log.start());
     let reader = reader.map_err(AdoptFailed::Old)?;
     let end = log.end().0;
     tracing::info!(records = end, "migrating the disk ledger to raft");
@@ -104,7 +112,6 @@ pub(crate) fn adopt(
     let refreshes = RefreshLog::open(Arc::clone(disk), root.join(REFRESHES));
     store_refreshes(ledger, &refreshes.map_err(AdoptFailed::Old)?.get(None))?;
     // Only rename the directory. The old copy stays until an operator removes it.
-    let old = root.join(OLD);
     let adopted = root.join(ADOPTED);
     durable::rename(&**disk, &old, &adopted)?;
     if disk.list(&Archive::dir(&old)).is_ok() {
@@ -136,3 +143,6 @@ fn compare(ledger: &dyn Ledger, after: u64, records: &[Bytes]) -> Result<(), Ado
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

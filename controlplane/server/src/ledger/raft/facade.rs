@@ -81,7 +81,7 @@ impl RaftLedger {
         peers: Option<PeerOptions>,
     ) -> Result<Self, RaftRefused> {
         let root = data_dir.root().to_path_buf();
-        let adopts = adopt::is_there(&*disk, &root);
+        let adopts = adopt::is_there(&*disk, &root)?;
         if adopts && !options.peers.is_empty() {
             return Err(AdoptFailed::Several.into());
         }
@@ -127,6 +127,7 @@ impl RaftLedger {
                 return Err(error);
             }
         };
+        core.enable_pre_vote();
         let ledger = Self {
             core,
             runtime: Some(runtime),

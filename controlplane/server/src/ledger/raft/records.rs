@@ -29,8 +29,7 @@ use super::frozen;
 use super::raft_dir::{RaftDir, RaftDirRefused};
 use super::types::{ApplyOutcome, LogId, Proposal, ProposalId, StoredMembership, log_id};
 use crate::ledger::archive::Archive;
-use crate::ledger::disk::REFRESHES;
-use crate::ledger::refresh_log::RefreshLog;
+use crate::ledger::refresh_log::{REFRESHES, RefreshLog};
 use crate::ledger::{AppendRefused, ReadFailed, Rewrite};
 
 pub(crate) const APPLIED: &str = "applied.json";
@@ -85,7 +84,7 @@ pub(crate) struct Applied {
     pub(crate) log_id: Option<LogId>,
     #[serde(with = "frozen")]
     pub(crate) membership: StoredMembership,
-    /// The highest member number so far, if that member was removed. Older releases ignore it.
+    /// The highest member number so far, if that member was removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     highest_removed: Option<u64>,
     /// The number of records that were durable at the checkpoint.

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_journal::{RealDisk, SimDisk};
+use felix_journal::disk::{CallKind, Fault};
+use felix_journal::{Disk, RealDisk, SimDisk, durable};
 use felix_meta::Revision;
 use tokio::sync::watch;
 
@@ -72,6 +73,50 @@ fn a_full_disk_refuses_appends_as_full_and_recovers() {
 }
 
 #[test]
+fn a_failed_sync_ends_all_appends_until_the_ledger_is_opened_again() {
+    let disk = Arc::new(SimDisk::new(1));
+    let dir = Path::new("/data");
+    append(&alone(Arc::clone(&disk) as _, dir), 0, &["a"]);
+    let mut impatient = options(1, BTreeMap::new(), false);
+    impatient.timing.answer = Duration::from_secs(1);
+    let ledger = RaftLedger::open_in(Arc::clone(&disk) as _, dir, None, impatient, None).unwrap();
+    while ledger.confirm().is_err() {}
+    disk.fail_next(CallKind::Sync, Fault::Io);
+    for record in ["lost", "refused"] {
+        assert!(ledger.append(Revision(1), &[record.into()]).is_err());
+    }
+    drop(ledger);
+    disk.power_cut(1);
+    let ledger = alone(disk as _, dir);
+    assert_eq!(read_all(&ledger, 0)[0], "a");
+    append(&ledger, ledger.revision().0, &["c"]);
+}
+
+#[test]
+fn a_failure_at_any_step_of_a_trim_loses_nothing() {
+    let dir = Path::new("/data");
+    for step in 0.. {
+        let disk = Arc::new(SimDisk::new(step));
+        let ledger = alone(Arc::clone(&disk) as _, dir);
+        append(&ledger, 0, &["a", "b"]);
+        ledger.trim().unwrap();
+        append(&ledger, 2, &["c"]);
+        let call = disk.calls() + step;
+        disk.fail(call, Fault::Io);
+        let is_done = ledger.trim().is_ok() && disk.calls() <= call;
+        drop(ledger);
+        disk.power_cut(step);
+        let ledger = alone(disk as _, dir);
+        append(&ledger, 3, &["d"]);
+        ledger.trim().unwrap();
+        assert_eq!(read_all(&ledger, 0), ["a", "b", "c", "d"], "step {step}");
+        if is_done {
+            return assert!(step > 5);
+        }
+    }
+}
+
+#[test]
 fn a_directory_of_another_member_or_cluster_is_refused_with_both_names() {
     let dir = tempfile::tempdir().unwrap();
     drop(alone(Arc::new(RealDisk), dir.path()));
@@ -108,14 +153,14 @@ fn a_directory_with_a_missing_file_is_refused() {
 }
 
 #[test]
-fn a_member_that_lost_log_entries_is_refused_at_every_start() {
+fn a_member_that_lost_log_entries_is_refused_until_the_marker_is_removed() {
     let disk = Arc::new(SimDisk::new(1));
     let dir = Path::new("/data");
     let ledger = alone(Arc::clone(&disk) as _, dir);
     append(&ledger, 0, &["a"]);
     append(&ledger, 1, &["acknowledged"]);
     drop(ledger);
-    crate::ledger::disk::tests::rot(&disk, &dir.join(RAFT).join("log-0"));
+    rot(&disk, &dir.join(RAFT).join("log-0"));
     for _ in 0..3 {
         let start = RaftLedger::open_in(
             Arc::clone(&disk) as _,
@@ -130,6 +175,10 @@ fn a_member_that_lost_log_entries_is_refused_at_every_start() {
             "{refused}"
         );
     }
+    durable::unlink(&*disk, &dir.join(RAFT).join("lost")).unwrap();
+    let ledger = alone(disk as _, dir);
+    assert_eq!(read_all(&ledger, 0)[0], "a");
+    append(&ledger, ledger.revision().0, &["b"]);
 }
 
 #[test]
@@ -391,6 +440,16 @@ fn options(member: u64, peers: BTreeMap<u64, String>, forms: bool) -> MemberOpti
     }
 }
 
-fn alone(disk: Arc<dyn felix_journal::Disk>, dir: &Path) -> RaftLedger {
+fn alone(disk: Arc<dyn Disk>, dir: &Path) -> RaftLedger {
     RaftLedger::open_in(disk, dir, None, options(1, BTreeMap::new(), false), None).unwrap()
+}
+
+/// Changes one bit of the last batch in a log.
+pub(super) fn rot(disk: &SimDisk, log: &Path) {
+    let entries = Disk::list(disk, log).unwrap();
+    let names = entries.into_iter().map(|entry| entry.name);
+    let newest = names.filter(|name| name.ends_with(".log")).max().unwrap();
+    let newest = log.join(newest);
+    let end = disk.contents(&newest).unwrap().len() as u64;
+    disk.flip(&newest, end - 1, 0).unwrap();
 }
