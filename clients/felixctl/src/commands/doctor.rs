@@ -192,8 +192,12 @@ async fn check_cluster(
     restores::check(api, findings).await?;
     quotas::check(app, findings).await;
     if brokers.is_empty() {
-        findings.add(Status::Ok, "cluster", "this is a single node", "");
-        shards::check_single_node(app, settings, findings).await;
+        findings.add(
+            Status::Problem,
+            "cluster",
+            "no broker has registered",
+            "start a broker, or read its log",
+        );
         return instances::check(settings, findings).await;
     }
     retention::check_brokers(&brokers, findings);

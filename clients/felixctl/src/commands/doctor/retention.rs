@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use felix_controlplane_client::routes;
-use felix_meta::http::{BrokerItem, LogItem, LogProblem};
+use felix_meta::http::BrokerItem;
 
 use super::{Findings, Status};
 use crate::api::Api;
@@ -19,26 +19,13 @@ pub(super) async fn check_hold(api: &Api, findings: &mut Findings) -> Result<(),
     Ok(())
 }
 
-/// Finds streams that are exempt from retention, using the reports from a cluster's brokers.
+/// Finds streams that are exempt from retention.
 pub(super) fn check_brokers(brokers: &[BrokerItem], findings: &mut Findings) {
-    let streams = brokers
-        .iter()
-        .filter_map(|broker| broker.node.status.retention_suspended.as_ref())
+    let statuses = brokers.iter().map(|broker| &broker.node.status);
+    let streams: BTreeSet<_> = statuses
+        .filter_map(|it| it.retention_suspended.as_ref())
         .flatten()
-        .map(String::as_str);
-    name(streams.collect(), "", findings);
-}
-
-/// Finds streams that are exempt from retention, using a standalone broker's list of logs.
-pub(super) fn check_logs(logs: &[LogItem], findings: &mut Findings) {
-    let streams = logs
-        .iter()
-        .filter(|log| log.problem == Some(LogProblem::RetentionSuspended))
-        .map(|log| log.stream.as_str());
-    name(streams.collect(), "", findings);
-}
-
-fn name(streams: BTreeSet<&str>, first: &str, findings: &mut Findings) {
+        .collect();
     for stream in streams {
         let mut parts = stream.splitn(3, '/');
         let tenant = parts.next().unwrap_or_default();
@@ -48,7 +35,7 @@ fn name(streams: BTreeSet<&str>, first: &str, findings: &mut Findings) {
             "stream {stream} keeps every record, because it has commits from an older release"
         );
         let advice = format!(
-            "{first}to remove its old events and keep its state, run `felixctl stream set {name} \
+            "to remove its old events and keep its state, run `felixctl stream set {name} \
              --tenant {tenant} --namespace {namespace} --retention-covers-commits`"
         );
         findings.add(Status::Warning, "retention", detail, &advice);

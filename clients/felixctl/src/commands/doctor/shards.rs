@@ -2,17 +2,14 @@
 
 use felix_meta::health::{CopyState, Reason, ShardState};
 use felix_meta::http::{
-    AssignmentItem, BrokerItem, BrokerPlacement, BrokerStatus, CopyItem, Ineligible, LogProblem,
-    ProblemItem,
+    AssignmentItem, BrokerItem, BrokerPlacement, BrokerStatus, CopyItem, Ineligible, ProblemItem,
 };
 
 use super::hosts::{is_unreachable, still_runs};
 use super::{Findings, Status};
-use crate::commands::App;
-use crate::commands::shard::{broker_logs, state_of};
+use crate::commands::shard::state_of;
 use crate::output::counted;
 use crate::parse::show_size;
-use crate::settings::Settings;
 
 /// The name of the check on shards. Scripts look for this name in the output, and treat the check as passed if it
 /// reports no problems.
@@ -24,7 +21,6 @@ const DISK_FREE_PERCENT_MIN: u64 = 10;
 const REPAIR_FIRST: &str = "repair the brokers named above; one that still runs has its data";
 const RECONNECT_FIRST: &str = "reconnect the brokers named above, which probably have their data; if their disks are destroyed, see `felixctl shard promote --help`";
 const DISK_FULL: &str = "its disk is full";
-const NODE_FULL: &str = "writes are refused for lack of space";
 const AWAITS_SHARES: &str = "it serves nothing until every share of the restored backup has joined";
 
 /// A finding about one shard, without the shard's name.
@@ -231,7 +227,7 @@ pub(super) fn check_disk(check: &str, status: &BrokerStatus, findings: &mut Find
         findings.add_known(Status::Problem, check, DISK_FULL, Reason::BrokerFull);
     } else if free < total / 100 * DISK_FREE_PERCENT_MIN {
         let detail = format!("its disk has {} free", show_size(free));
-        findings.add_known(Status::Warning, check, detail, Reason::DiskLow);
+        findings.add_known(Status::Problem, check, detail, Reason::DiskLow);
     }
 }
 
@@ -248,7 +244,8 @@ fn check_waiting(check: &str, placement: &BrokerPlacement, findings: &mut Findin
     } else if placement.reasons.contains(&Ineligible::WaitingForData) {
         let detail =
             "it serves nothing until the broker that holds the existing streams has joined";
-        let advice = "restart that broker with `peer_listen` set; if no broker holds any records, run `felixctl broker adopt NAME`";
+        let advice =
+            "start that broker; if no broker holds any records, run `felixctl broker adopt NAME`";
         findings.add(Status::Problem, check, detail, advice);
     }
 }
@@ -261,14 +258,14 @@ pub(super) fn awaits_shares(findings: &Findings) -> bool {
         .any(|it| it.reason == Some(Reason::AwaitsShares))
 }
 
-/// Whether the disk of this broker, or of the single node, was found full.
+/// Whether the disk of this broker was found full.
 pub(super) fn has_full_disk(broker: &str, findings: &Findings) -> bool {
     let check = format!("broker {broker}");
     findings.0.iter().any(|finding| {
         matches!(
             finding.reason,
             Some(Reason::BrokerFull | Reason::InodesOrQuota)
-        ) && (finding.check == check || finding.check == SHARDS)
+        ) && finding.check == check
     })
 }
 
@@ -277,42 +274,6 @@ fn check_losses(check: &str, losses: &[String], findings: &mut Findings) {
         let advice = "publish again what you need, or restore a backup; then delete losses.txt in the broker's data directory";
         findings.add(Status::Problem, check, loss, advice);
     }
-}
-
-/// Checks a standalone broker. It sends no reports to the control plane, so this asks its admin listener.
-pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: &mut Findings) {
-    let listing = match broker_logs(app, settings).await {
-        Ok(listing) => listing,
-        Err(failure) => {
-            let detail = format!("they were not checked: {}", failure.message);
-            let advice = "give the broker's admin listener with --broker-admin-url";
-            return findings.add(Status::Warning, SHARDS, detail, advice);
-        }
-    };
-    let before = findings.0.len();
-    if listing.disk_full {
-        findings.add_known(Status::Problem, SHARDS, NODE_FULL, Reason::BrokerFull);
-    }
-    for log in &listing.shards {
-        if let Some(LogProblem::Damaged | LogProblem::GroupLogDamaged) = log.problem {
-            let fault = log.detail.as_deref().unwrap_or_default();
-            let detail = format!("shard {} of {} is damaged: {fault}", log.shard, log.stream);
-            let directory = log.directory.clone().unwrap_or_default();
-            let advice = format!(
-                "stop the broker, and replace {} with a backup, or move it out of the data \
-                 directory to start the shard empty",
-                directory.to_string_lossy().trim_end_matches("/data")
-            );
-            findings.add(Status::Problem, SHARDS, detail, &advice);
-        }
-    }
-    if findings.0.len() == before {
-        findings.add(Status::Ok, SHARDS, "all are served", "");
-    }
-    super::hosts::report(&listing.node_id, listing.problems, findings);
-    super::stuck::check(&listing.node_id, &listing.stuck, findings);
-    check_losses("losses", &listing.losses, findings);
-    super::retention::check_logs(&listing.shards, findings);
 }
 
 #[cfg(test)]
