@@ -246,9 +246,6 @@ impl ControlPlane {
         listeners.spawn(housekeeping::write_audit(app.clone()));
         listeners.spawn(housekeeping::expire_sessions(app.clone()));
         listeners.spawn(crate::audit::expire_rows(app.clone()));
-        if let Some(member) = app.member.as_ref().and_then(std::sync::Weak::upgrade) {
-            member.enable_pre_vote();
-        }
         listeners.spawn(crate::rule_migration::run(app.clone()));
         listeners.spawn(placement::run(app.clone()));
         tracing::info!(
