@@ -99,7 +99,7 @@ export type BrokerSpec = {
   node_id: string;
   /** The share of a divided backup that was restored into its data directory. */
   restored_share?: Share | null;
-  /** Whether its data directory was used by a broker outside a cluster. */
+  /** Whether it has the records of a cluster that is not formed yet, or expects no other broker that could have them. */
   standalone_data?: boolean;
   /** Its failure domain. The replicas of a shard are spread over zones. */
   zone?: string | null;
@@ -846,9 +846,6 @@ export type ShardKey = {
 export type ShardProblem = {
   code: "no_majority";
   down: string[];
-} | {
-  code: "old_release";
-  leader: string;
 } | {
   code: "not_reported";
   /** Whether the leader has more problems than one report holds. */
