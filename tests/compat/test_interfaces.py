@@ -16,6 +16,8 @@ CHANGED = (
     # A template stores no number of copies unless one was chosen.
     "[1] namespace template show rooms: $.caches[].replication_factor",
     "[1] namespace template show rooms: $.streams[].replication_factor",
+    # A single node lists the health of its shards, as a cluster does.
+    "[1] shard ls: $.items[].",
     # Settings without an effect.
     "broker pub_ingress_wait",
     "broker pub_workers_per_conn",

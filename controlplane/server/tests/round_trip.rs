@@ -36,7 +36,7 @@ async fn check(ledger: (&str, &str)) {
     for n in 1..=3 {
         let broker = json!({
             "node_id": format!("b{n}"), "client_addr": "127.0.0.1:1", "advertise_addr": "127.0.0.1:1",
-            "disk_id": format!("disk-{n}"), "fingerprint": format!("{n:064x}"),
+            "disk_id": format!("disk-{n}"), "fingerprint": format!("{n:064x}"), "features": felix_meta::features(),
         });
         call(&process, "POST", "nodes", broker).await;
     }

@@ -41,7 +41,10 @@ async fn a_damaged_shard_is_listed_as_corrupt_and_the_others_are_served() {
     );
     let refused = home.felixctl(&["pub", "damaged", "x"]).await.unwrap();
     assert!(!refused.status.success(), "a damaged shard took a record");
-    let listed = home.ok(&["shard", "ls", "--json"]).await.unwrap();
+    let listed = home
+        .ok(&["shard", "ls", "--local", "--json"])
+        .await
+        .unwrap();
     let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
     let states: Vec<(String, String)> = shards(&listed);
     assert!(
@@ -74,7 +77,10 @@ async fn damage_that_a_read_finds_is_listed_and_is_not_reported_as_a_write() {
         told.contains("shard ls") && !told.contains("write"),
         "{told}"
     );
-    let listed = home.ok(&["shard", "ls", "--json"]).await.unwrap();
+    let listed = home
+        .ok(&["shard", "ls", "--local", "--json"])
+        .await
+        .unwrap();
     let states = shards(&serde_json::from_str(&listed).unwrap());
     assert!(
         states.contains(&("orders".into(), "corrupt".into())),
@@ -84,6 +90,13 @@ async fn damage_that_a_read_finds_is_listed_and_is_not_reported_as_a_write() {
         node.metric("felix_broker_shards_corrupt").await.unwrap(),
         1.0
     );
+    let reported = felix_e2e::eventually(|| async {
+        let health = home.ok(&["shard", "ls", "orders", "--json"]).await.ok()?;
+        health.contains("\"damaged\"").then_some(())
+    });
+    reported
+        .await
+        .expect("the control plane learns of the damage");
 }
 
 /// The last part of each shard's stream name, and its state.

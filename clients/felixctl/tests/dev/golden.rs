@@ -101,7 +101,7 @@ fn every_read_command_has_its_reviewed_json() {
         "state get orders order-7 status",
         "state ls orders order-7",
         "schedule ls orders",
-        "shard ls",
+        "shard ls --local",
         "context ls",
         "context show",
         "whoami",

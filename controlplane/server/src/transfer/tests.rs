@@ -60,6 +60,7 @@ fn a_restored_ledger_with_brokers_starts_a_new_epoch_and_recovers() {
     let place = Scratch::new();
     let broker = serde_json::json!({
         "node_id": "b", "client_addr": "b:1", "advertise_addr": "b:2", "disk_id": "d", "fingerprint": "0".repeat(64),
+        "features": felix_meta::features(),
     });
     let register = felix_meta::ClusterCommand::Register(serde_json::from_value(broker).unwrap());
     let authority = start(&place.config("old"));

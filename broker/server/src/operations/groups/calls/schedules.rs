@@ -3,11 +3,11 @@
 use std::convert::identity;
 use std::sync::Arc;
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use felix_engine::groups::{
     Cron, GroupRefused, GroupReply, GroupRequest, ScheduleId, ScheduleView, owner_of,
 };
-use felix_model::{ShardIndex, TimeMs};
+use felix_model::{ShardIndex, TimeMs, codec};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{
     Answered, Header, List, RecurringAdd, RecurringList, RecurringListed, RecurringListing,
@@ -238,26 +238,17 @@ fn text(id: &ScheduleId) -> Text {
 /// Encodes the cursor for the next page of schedules: the shard, then the last schedule's due time and order number. A
 /// cursor with only a shard points to the start of that shard.
 fn cursor(shard: u32, after: Option<&ScheduleView>) -> Bytes {
-    let mut cursor = BytesMut::with_capacity(20);
-    cursor.put_u32(shard);
-    if let Some(last) = after {
-        cursor.put_u64(last.due.0);
-        cursor.put_u64(last.order);
-    }
-    cursor.freeze()
+    Bytes::from(match after {
+        Some(last) => codec::encode(&(shard, (last.due, last.order))),
+        None => codec::encode(&shard),
+    })
 }
 
 fn decode_cursor(cursor: &Bytes) -> Result<(u32, Option<(TimeMs, u64)>), Failure> {
-    let mut cursor = cursor.clone();
-    match cursor.len() {
-        4 => Ok((cursor.get_u32(), None)),
-        20 => Ok((
-            cursor.get_u32(),
-            Some((TimeMs(cursor.get_u64()), cursor.get_u64())),
-        )),
-        _ => Err(Failure::new(
-            Code::InvalidRequest,
-            "invalid cursor; use the one returned with the previous page",
-        )),
-    }
+    let within = codec::decode(cursor).map(|(shard, after)| (shard, Some(after)));
+    let decoded = within.or_else(|| codec::decode(cursor).map(|shard| (shard, None)));
+    decoded.ok_or_else(|| {
+        let message = "invalid cursor; use the one returned with the previous page";
+        Failure::new(Code::InvalidRequest, message)
+    })
 }
