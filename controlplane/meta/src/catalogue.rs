@@ -11,7 +11,7 @@ use crate::audit::{ChainHead, Retention};
 use crate::certificates::Certificates;
 use crate::change::{Changed, changes};
 use crate::cluster::{Cluster, Position};
-use crate::event::{ENTRY_VERSION, Entry, Event, STANDALONE_VERSION};
+use crate::event::{ENTRY_VERSION, Entry, Event, VERSION_WITHOUT_BROKERS};
 use crate::history::History;
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, Quotas, Revocations, ServiceAccounts,
@@ -195,7 +195,7 @@ impl Catalogue {
     #[must_use]
     pub fn version(&self) -> u16 {
         if self.cluster.is_empty() && self.cluster.epoch() == 0 {
-            STANDALONE_VERSION
+            VERSION_WITHOUT_BROKERS
         } else {
             ENTRY_VERSION
         }

@@ -179,20 +179,6 @@ pub enum Command {
         /// The principal, which is recorded if it is new.
         principal: Option<PrincipalRecord>,
     },
-    /// Refresh a session, unless another request has refreshed it first. The new refresh token has the same lifetime as
-    /// the old one.
-    RefreshSession {
-        tenant_id: TenantId,
-        session_id: String,
-        /// The generation that the caller expects the session to have.
-        expected_generation: u64,
-        /// The hash of the new refresh token's secret.
-        secret_sha256: String,
-        /// The latest time at which the session may expire, however often it is refreshed.
-        ends_at_ms: Option<TimeMs>,
-        /// The current time.
-        now_ms: TimeMs,
-    },
     /// End a session.
     EndSession {
         tenant_id: TenantId,

@@ -98,15 +98,6 @@ pub enum Conflict {
         /// The id.
         kid: String,
     },
-    /// Another request has refreshed the session, so the refresh token was already used.
-    #[error("session `{session_id}` is at generation {found}, not at {expected}")]
-    SessionMovedOn {
-        session_id: String,
-        /// The generation that the caller expected.
-        expected: u64,
-        /// The session's current generation.
-        found: u64,
-    },
     /// A session or key of that id exists.
     #[error("{kind} `{id}` exists")]
     IdTaken {

@@ -11,7 +11,7 @@ use felix_model::{
 };
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::entry::STANDALONE_VERSION;
+pub(crate) use self::entry::VERSION_WITHOUT_BROKERS;
 pub use self::entry::{ENTRY_VERSION, Entry, EntryRefused};
 use crate::audit::AuditRecord;
 use crate::catalogue::Revision;

@@ -93,7 +93,7 @@ pub struct ErrorBody {
 pub struct ClusterAddresses {
     /// The URLs of the control plane's members. Empty unless the ledger is kept by raft.
     pub controlplane: Vec<String>,
-    /// Each broker's `host:port` for clients. Empty on a single node.
+    /// Each broker's `host:port` for clients. Empty if the only broker has a loopback address.
     pub brokers: Vec<String>,
     /// The `host:port` of each broker's Kafka listener.
     pub kafka: Vec<String>,

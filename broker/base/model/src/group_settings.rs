@@ -53,8 +53,8 @@ impl GroupSettings {
         rate: None,
     };
 
-    /// Checks the settings for this many shards that each need their own part of the limits. That is 1, except in an
-    /// upgraded cluster that has not been finalized.
+    /// Checks the settings for this many shards that each need their own part of the limits. A broker passes 1,
+    /// because its shards pass permits to each other.
     ///
     /// # Errors
     /// [`BadGroupSettings`] names the first bad value.

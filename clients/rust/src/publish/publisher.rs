@@ -108,8 +108,7 @@ impl Publisher {
         self
     }
 
-    /// Resends publishes after a failure, which is the default. This has no effect with [`Ack::None`], or before the
-    /// cluster's upgrade is finalized.
+    /// Resends publishes after a failure, which is the default. This has no effect with [`Ack::None`].
     #[must_use]
     pub fn idempotent(mut self) -> Self {
         self.is_idempotent = true;

@@ -1,4 +1,4 @@
-//! Decides commands that open, refresh and end sessions.
+//! Decides commands that open and end sessions.
 
 use felix_model::{TenantId, TimeMs};
 
@@ -39,33 +39,6 @@ impl Catalogue {
                 session,
                 principal,
             } => self.open_session(tenant_id, session, principal.as_ref()),
-            Command::RefreshSession {
-                tenant_id,
-                session_id,
-                expected_generation,
-                secret_sha256,
-                ends_at_ms,
-                now_ms,
-            } => {
-                check::digest("secret_sha256", secret_sha256)?;
-                let held = self.find_live_session(tenant_id, session_id, *now_ms)?;
-                if held.generation != *expected_generation {
-                    return Err(Conflict::SessionMovedOn {
-                        session_id: session_id.clone(),
-                        expected: *expected_generation,
-                        found: held.generation,
-                    }
-                    .into());
-                }
-                Ok(Decision::Change(Event::SessionRefreshed {
-                    tenant_id: tenant_id.clone(),
-                    session_id: session_id.clone(),
-                    generation: held.generation.saturating_add(1),
-                    secret_sha256: secret_sha256.clone(),
-                    refreshed_at_ms: *now_ms,
-                    expires_at_ms: held.next_expiry(*now_ms, *ends_at_ms),
-                }))
-            }
             Command::EndSession {
                 tenant_id,
                 session_id,
@@ -149,22 +122,6 @@ impl Catalogue {
             reason: reason.to_owned(),
             revocations: with_cutoffs(entry, tenant, vec![one], now),
         }))
-    }
-
-    /// Finds a session that can still be refreshed. An expired session gives the same error as an unknown one.
-    fn find_live_session(
-        &self,
-        tenant: &TenantId,
-        session_id: &str,
-        now: TimeMs,
-    ) -> Result<&SessionRecord, Refused> {
-        let entry = self.find_tenant(tenant.as_ref())?;
-        entry
-            .sessions
-            .get(session_id)
-            .filter(|session| session.expires_at_ms > now)
-            .map(AsRef::as_ref)
-            .ok_or_else(|| Missing::new(Kind::Session, session_id).into())
     }
 }
 

@@ -12,8 +12,8 @@ use crate::catalogue::Revision;
 /// Version 2 added identity and audit, version 3 templates and rooms, and version 4 brokers.
 pub const ENTRY_VERSION: u16 = 4;
 
-/// The version written when no broker is involved, so that older builds can still follow a standalone installation.
-pub(crate) const STANDALONE_VERSION: u16 = 3;
+/// The version of entries and snapshots that involve no broker. A stored snapshot is used only if its version matches.
+pub(crate) const VERSION_WITHOUT_BROKERS: u16 = 3;
 
 /// One entry of the ledger. The feed carries entries in the same format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,7 +114,7 @@ impl Event {
         if of_broker || !self.assigned().is_empty() {
             ENTRY_VERSION
         } else {
-            STANDALONE_VERSION
+            VERSION_WITHOUT_BROKERS
         }
     }
 }

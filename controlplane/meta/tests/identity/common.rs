@@ -126,15 +126,25 @@ pub(crate) fn open(tenant: &str, id: &str, principal: &str, at: u64) -> Command 
     }
 }
 
-pub(crate) fn refresh(tenant: &str, id: &str, expected_generation: u64, at: u64) -> Command {
-    Command::RefreshSession {
+/// The event with which older releases stored a refresh. `None` if there is no such session.
+pub(crate) fn refreshed(state: &Catalogue, tenant: &str, id: &str, at: u64) -> Option<Event> {
+    let held = state.tenant(tenant)?.sessions.get(id)?;
+    Some(Event::SessionRefreshed {
         tenant_id: n(tenant),
         session_id: id.into(),
-        expected_generation,
+        generation: held.generation + 1,
         secret_sha256: digest(3),
-        ends_at_ms: None,
-        now_ms: TimeMs(at),
-    }
+        refreshed_at_ms: TimeMs(at),
+        expires_at_ms: held.next_expiry(TimeMs(at), None),
+    })
+}
+
+/// Applies the event of [`refreshed`], and returns its entry.
+pub(crate) fn refresh(state: &mut Catalogue, tenant: &str, id: &str, at: u64) -> Option<Entry> {
+    let event = refreshed(state, tenant, id, at)?;
+    let entry = state.entry(TimeMs(at), event, None);
+    state.apply_entry(&entry);
+    Some(entry)
 }
 
 pub(crate) fn digest(byte: u8) -> String {

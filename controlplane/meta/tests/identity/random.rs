@@ -20,6 +20,7 @@ proptest! {
     #[test]
     fn no_session_or_role_outlives_its_issuer_or_account(
         commands in prop::collection::vec(command(), 1..80),
+        refreshes in prop::collection::vec((0..84_usize, 1..5_u8), 0..16),
     ) {
         let mut state = Catalogue::default();
         let mut log = Vec::new();
@@ -28,6 +29,9 @@ proptest! {
             match entry(&mut state, &command, at as u64) {
                 Ok(Some(entry)) => log.push(entry),
                 Ok(None) | Err(_) => prop_assert_eq!(&before, &state),
+            }
+            for (_, number) in refreshes.iter().filter(|(after, _)| *after == at) {
+                log.extend(refresh(&mut state, "t", &format!("s{number}"), at as u64));
             }
             check_invariants(&state)?;
         }
@@ -121,7 +125,6 @@ fn command() -> impl Strategy<Value = Command> {
             }
         }),
         8 => (t(), id(), who(), at()).prop_map(|(t, id, who, at)| open(t, id, who, at)),
-        4 => (t(), id(), 0..3_u64, at()).prop_map(|(t, id, g, at)| refresh(t, id, g, at)),
         2 => (t(), id(), at()).prop_map(|(t, id, now)| Command::EndSession {
             tenant_id: n(t),
             session_id: id.into(),

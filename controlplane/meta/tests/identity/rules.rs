@@ -12,15 +12,15 @@ use felix_meta::{
 use felix_model::TimeMs;
 
 use super::common::{
-    ISSUER, account, beginning, digest, entry, grouping, issuer, n, open, policy, refresh, revoked,
-    run, service_key, session, state, verifying,
+    ISSUER, account, beginning, digest, entry, grouping, issuer, n, open, policy, refresh,
+    refreshed, revoked, run, service_key, session, state, verifying,
 };
 
 #[test]
-fn a_refresh_token_works_only_once() {
+fn a_stored_refresh_renews_the_session() {
     let mut state = state();
     run(&mut state, &open("t", "s1", "p1", 10));
-    run(&mut state, &refresh("t", "s1", 0, 20));
+    refresh(&mut state, "t", "s1", 20).unwrap();
     let held = state.tenant("t").unwrap().sessions.get("s1").unwrap();
     assert_eq!((held.generation, held.refreshed_at_ms), (1, TimeMs(20)));
     assert_eq!(held.secret_sha256, digest(3));
@@ -29,23 +29,12 @@ fn a_refresh_token_works_only_once() {
         TimeMs(1020),
         "the lifetime stays the same"
     );
-    let replayed = state.decide(&refresh("t", "s1", 0, 30));
-    assert!(
-        matches!(
-            replayed,
-            Err(Refused::Conflict(Conflict::SessionMovedOn { found: 1, .. }))
-        ),
-        "{replayed:?}"
-    );
 }
 
 #[test]
-fn an_expired_session_gives_the_same_error_as_an_unknown_one() {
+fn an_expired_session_is_forgotten() {
     let mut state = state();
     run(&mut state, &open("t", "s1", "p1", 10));
-    let late = state.decide(&refresh("t", "s1", 0, 1010)).unwrap_err();
-    let never = state.decide(&refresh("t", "s2", 0, 20)).unwrap_err();
-    assert_eq!(late.to_string().replace("s1", "s2"), never.to_string());
     let now_ms = TimeMs(1010);
     let tenant_id = n("t");
     run(
@@ -66,7 +55,7 @@ fn a_principal_at_its_limit_loses_its_least_recently_refreshed_session() {
         run(&mut state, &open("t", &format!("s{n}"), "p1", 10));
     }
     for n in 1..SESSIONS_PER_PRINCIPAL_MAX {
-        run(&mut state, &refresh("t", &format!("s{n}"), 0, 20));
+        refresh(&mut state, "t", &format!("s{n}"), 20).unwrap();
     }
     run(&mut state, &open("t", "other", "p2", 25));
     run(&mut state, &open("t", "new", "p1", 30));
@@ -557,9 +546,13 @@ fn an_audit_chain_reveals_changed_and_missing_items() {
         ..By::default()
     };
     let mut items = Vec::new();
+    let mut record = |state: &mut felix_meta::Catalogue, event: Event| {
+        let entry = state.entry(TimeMs(30), event, Some(by.clone()));
+        state.apply_entry(&entry);
+        items.push(audit::AuditItem::of_tenant(&entry).unwrap());
+    };
     let commands = [
         open("t", "s1", "p1", 10),
-        refresh("t", "s1", 0, 20),
         quota(
             QuotaScope::Tenant,
             QuotaLimits {
@@ -583,9 +576,11 @@ fn an_audit_chain_reveals_changed_and_missing_items() {
         let Ok(Decision::Change(event)) = state.decide(&command) else {
             panic!("{command:?}");
         };
-        let entry = state.entry(TimeMs(30), event, Some(by.clone()));
-        state.apply_entry(&entry);
-        items.push(audit::AuditItem::of_tenant(&entry).unwrap());
+        record(&mut state, event);
+        if matches!(command, Command::OpenSession { .. }) {
+            let event = refreshed(&state, "t", "s1", 20).unwrap();
+            record(&mut state, event);
+        }
     }
     assert_eq!(audit::verify(&before, &items), Ok(state.chain_of("t")));
     assert_eq!(items[3].before["connections"], 1);

@@ -133,7 +133,7 @@ pub(crate) async fn change(
 }
 
 /// Takes the streams and caches that were created before the cluster was formed, and assigns them to this broker. Use
-/// it if the standalone broker that held their data will never join. Needs `node.manage` over the cluster.
+/// it if the broker that held their data will never join. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/adopt", tag = "nodes", params(("node_id" = String, Path)),
     responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn adopt(

@@ -119,9 +119,9 @@ impl Reading for Schedules {
         let shard = data.shard(machine, ProducerTable::new(1));
         let moment = moment(machine, self.ahead_ms, &shard);
         let mut groups = replay.finish(moment, group_log.end, &appended);
-        // Tiny shelves are filled, merged and emptied often. One run in four has none, like an unfinalized cluster.
+        // Tiny shelves are filled, merged and emptied often. One run in four keeps the usual size.
         if let size @ 1.. = machine.plan.seed % 4 {
-            groups.allow_shelves(size as usize);
+            groups.set_shelf_size(size as usize);
         }
         self.serving = Some(Serving {
             groups,

@@ -153,13 +153,13 @@ pub struct ShardOwnersView {
 pub struct ShardOwner {
     /// The shard.
     pub shard: u32,
-    /// The leader. Absent if there is none, or on a standalone broker.
+    /// The leader. Absent if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
     /// The address that clients connect to, if the leader advertises one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
-    /// The leader's generation; 0 on a standalone broker.
+    /// The leader's generation.
     pub generation: u64,
     /// Why the shard is not served, as a `shard_unavailable` reason.
     #[serde(skip_serializing_if = "Option::is_none")]

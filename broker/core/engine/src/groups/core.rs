@@ -193,8 +193,6 @@ pub(super) struct Core {
     early_reads: Vec<EarlyRead>,
     settling: BTreeMap<SettlingId, Settling>,
     pub(super) feeds: BTreeMap<FeedId, GroupId>,
-    /// Whether the shards of a group may pass permits to each other.
-    pub(super) is_sharing: bool,
     /// This shard's number, if it was added after its stream was created.
     pub(super) added_shard: Option<u32>,
     pub(super) outbox: Outbox,
@@ -227,7 +225,6 @@ impl Core {
             early_reads: Vec::new(),
             settling: BTreeMap::new(),
             feeds: BTreeMap::new(),
-            is_sharing: false,
             added_shard: None,
             outbox: Outbox::new(),
             names: 0,

@@ -173,7 +173,7 @@ impl Cron {
         let (run, late_ms) = match self.recurrence.missed {
             MissedRuns::Once => return latest(),
             MissedRuns::Skip => (latest(), limits::RUN_LATE_MS),
-            MissedRuns::All => (run, limits::SCHEDULE_MS_MAX),
+            MissedRuns::All => (run, limits::CATCH_UP_MS_MAX),
         };
         let oldest = TimeMs(now.0.saturating_sub(late_ms));
         if run >= oldest {

@@ -28,7 +28,7 @@ pub(super) struct JobNotes {
 }
 
 impl JobNotes {
-    /// Whether there is a note that only a finalized cluster can have written.
+    /// Whether there is a note to store, apart from the counts.
     pub(super) fn has_notes(&self) -> bool {
         self.is_paused
             || self.is_undecided

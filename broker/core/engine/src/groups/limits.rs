@@ -102,19 +102,13 @@ pub const LISTED_BYTES_MAX: usize = 12 << 20;
 /// The size limit of one read for redeliveries.
 pub const READ_BYTES: usize = 4 << 20;
 
-/// How far ahead a record can be scheduled without shelves, in milliseconds: thirty days.
-pub const SCHEDULE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+/// How far back a recurring schedule makes up for all its missed runs, in milliseconds: thirty days.
+pub const CATCH_UP_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
-/// The most scheduled records in one shard without shelves.
-pub const SCHEDULES_MAX: usize = 10_000;
-
-/// The most bytes of scheduled records in one shard without shelves. With shelves, the disk is the limit.
-pub const SCHEDULE_BYTES_MAX: u64 = 64 << 20;
-
-/// How far ahead a record can be scheduled with shelves, in milliseconds: ten years.
+/// How far ahead a record can be scheduled, in milliseconds: ten years.
 pub const SHELVED_MS_MAX: u64 = 3_653 * 24 * 3_600_000;
 
-/// The most scheduled records in one shard with shelves. Each takes about 32 bytes of memory.
+/// The most scheduled records in one shard. Each takes about 32 bytes of memory.
 pub const SHELVED_MAX: usize = 12_000_000;
 
 /// The number of jobs on a new shelf. It fills a hash table of 8,192 slots exactly.

@@ -181,10 +181,9 @@ impl Groups {
         }
     }
 
-    /// Raises the limits on schedules, and moves them out of memory in shelves of `size` jobs (normally
-    /// [`limits::SHELF_JOBS`]). Call it only if no older release will read the group log.
-    pub fn allow_shelves(&mut self, size: usize) {
-        self.schedules.allow_shelves(size);
+    /// Makes new shelves hold `size` jobs instead of [`limits::SHELF_JOBS`], so that tests can fill them quickly.
+    pub fn set_shelf_size(&mut self, size: usize) {
+        self.schedules.set_shelf_size(size);
     }
 
     /// When to pass in the next [`Input::Timeout`], by the monotonic clock ([`Moment::now`]).

@@ -220,6 +220,7 @@ impl Replay {
         core.open = 0;
         for group in groups.groups.values_mut() {
             group.restore(core);
+            group.set_share_timer(core);
         }
         groups
     }
@@ -301,8 +302,6 @@ impl Groups {
             states.push((name, group.fold.encode()));
         }
         self.schedules.encode(&mut states);
-        // Write this record only if it is needed. Older releases cannot read it, and they must still be able to lead a
-        // shard that never stored retention state.
         if self.retained != Retained::default() {
             states.push((Bytes::new(), self.retained.encode(kind::RETENTION)));
         }

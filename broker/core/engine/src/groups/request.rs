@@ -627,7 +627,7 @@ pub enum GroupRefused {
         /// [`limits::POLLS_MAX`].
         limit: usize,
     },
-    /// The shard is at its limit of scheduled records, by count or by size.
+    /// The shard is at its limit of scheduled records, or of recurring ones.
     #[error(
         "the shard has no room for another scheduled record; it holds {count}, with {bytes} bytes in all"
     )]
@@ -642,7 +642,7 @@ pub enum GroupRefused {
     TooFarAhead {
         /// How far ahead it is.
         ahead_ms: u64,
-        /// [`limits::SCHEDULE_MS_MAX`].
+        /// [`limits::SHELVED_MS_MAX`].
         limit_ms: u64,
     },
     /// The request names too many offsets.

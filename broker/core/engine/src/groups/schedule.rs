@@ -199,7 +199,7 @@ impl Schedules {
             let created = false;
             return core.answer(ticket, GroupReply::Scheduled { due, created });
         }
-        if let Err(refused) = self.admit(&id, now, due, batch.len() as u64) {
+        if let Err(refused) = self.admit(&id, now, due) {
             return core.answer(ticket, GroupReply::Refused(refused));
         }
         self.commit(
@@ -230,37 +230,20 @@ impl Schedules {
         })
     }
 
-    fn admit(
-        &self,
-        id: &ScheduleId,
-        now: TimeMs,
-        due: TimeMs,
-        bytes: u64,
-    ) -> Result<(), GroupRefused> {
+    fn admit(&self, id: &ScheduleId, now: TimeMs, due: TimeMs) -> Result<(), GroupRefused> {
         let ahead_ms = due.since(now);
-        let limit_ms = match self.shelved.size {
-            Some(_) => limits::SHELVED_MS_MAX,
-            None => limits::SCHEDULE_MS_MAX,
-        };
+        let limit_ms = limits::SHELVED_MS_MAX;
         if ahead_ms > limit_ms {
             return Err(GroupRefused::TooFarAhead { ahead_ms, limit_ms });
         }
-        self.check_room(id, bytes)
+        self.check_room(id)
     }
 
     /// Checks that a schedule fits the shard's limits. An existing schedule with the same id does not count, because it
     /// would be replaced.
-    fn check_room(&self, id: &ScheduleId, bytes: u64) -> Result<(), GroupRefused> {
-        let replaced = self.by_id.get(id).map(|schedule| schedule.bytes);
-        let count = self.len() - usize::from(replaced.is_some());
-        let is_full = match self.shelved.size {
-            Some(_) => count >= limits::SHELVED_MAX,
-            None => {
-                count >= limits::SCHEDULES_MAX
-                    || self.bytes - replaced.unwrap_or(0) + bytes > limits::SCHEDULE_BYTES_MAX
-            }
-        };
-        if is_full {
+    fn check_room(&self, id: &ScheduleId) -> Result<(), GroupRefused> {
+        let count = self.len() - usize::from(self.by_id.contains_key(id));
+        if count >= limits::SHELVED_MAX {
             let bytes = self.bytes();
             return Err(GroupRefused::TooManySchedules { count, bytes });
         }

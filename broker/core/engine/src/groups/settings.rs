@@ -65,13 +65,7 @@ impl Groups {
         name: &GroupName,
         settings: ShardSettings,
     ) {
-        // Shards that cannot pass permits to each other need one each.
-        let permits_min = if self.core.is_sharing {
-            1
-        } else {
-            settings.shards
-        };
-        if let Err(bad) = settings.group.check(permits_min) {
+        if let Err(bad) = settings.group.check(1) {
             return self.refuse(ticket, GroupRefused::BadSettings(bad));
         }
         self.with_group(ticket, name, |group, core| {

@@ -100,16 +100,6 @@ pub(super) struct Sharing {
 pub(super) type Outbox = BTreeMap<(GroupName, u32), (u64, ShareMessage)>;
 
 impl Groups {
-    /// Lets the shards of a group pass permits to each other. Until then, each has an even part of the limits. Older
-    /// releases cannot read the records that this causes.
-    pub fn start_sharing(&mut self) {
-        if !std::mem::replace(&mut self.core.is_sharing, true) {
-            for group in self.groups.values_mut() {
-                group.set_share_timer(&mut self.core);
-            }
-        }
-    }
-
     /// Takes the messages for other shards that are ready. Pass each to its shard as an
     /// [`Input::Share`](super::Input::Share). A message that cannot be delivered may be dropped.
     pub fn take_share_messages(&mut self) -> Vec<ShareMessage> {
@@ -214,7 +204,7 @@ impl Group {
     /// Starts the reports, or the questions for the settings, if the group needs them.
     pub(super) fn set_share_timer(&mut self, core: &mut Core) {
         let is_needed = self.awaits_settings(core) || self.divided_limits().is_some();
-        if core.is_sharing && !self.sharing.has_timer && is_needed {
+        if !self.sharing.has_timer && is_needed {
             self.sharing.has_timer = true;
             core.set_timer(core.now(), Timer::Share(self.id));
         }

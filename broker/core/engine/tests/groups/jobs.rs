@@ -313,7 +313,7 @@ fn running_a_recurring_schedule_now_adds_one_run_and_keeps_the_others() {
 #[test]
 fn a_shelved_job_can_be_found_and_run_now() {
     let mut world = World::usual();
-    world.groups.allow_shelves(2);
+    world.groups.set_shelf_size(2);
     let id = |number: u8| ScheduleId::new(&[number]).unwrap();
     let due = TimeMs(HOUR_MS);
     for number in 0..2 {

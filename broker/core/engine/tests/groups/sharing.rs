@@ -60,6 +60,7 @@ impl Shards {
         };
         shards.configure(settings);
         shards.worlds.resize_with(SHARDS, World::usual);
+        shards.mark_added();
         shards
     }
 
@@ -77,10 +78,7 @@ impl Shards {
         }
     }
 
-    fn finalize(&mut self) {
-        for world in &mut self.worlds {
-            world.groups.start_sharing();
-        }
+    fn mark_added(&mut self) {
         for (shard, world) in (0..).zip(&mut self.worlds).skip(self.first) {
             world.groups.mark_added(shard);
         }
@@ -185,7 +183,7 @@ impl Shards {
             50 => {
                 let beyond = self.below(3);
                 self.worlds[shard].crash(beyond);
-                self.finalize();
+                self.mark_added();
             }
             51 => self.worlds[shard].compact(),
             52.. if !self.network.is_empty() => {
@@ -218,7 +216,6 @@ fn limits_hold_under_faults_and_one_shard_can_then_use_all_of_them() {
         let choices = [(Some(9), None), (None, Some(9)), (Some(9), Some(14))];
         let (running, rate) = choices[usize::try_from(seed).unwrap() % choices.len()];
         let mut shards = Shards::grown_from(first, limits(running, rate), seed);
-        shards.finalize();
         for _ in 0..6 {
             let (cut_off, busy) = (shards.below(2 * SHARDS), shards.below(SHARDS));
             for _ in 0..500 {
@@ -234,20 +231,8 @@ fn limits_hold_under_faults_and_one_shard_can_then_use_all_of_them() {
 }
 
 #[test]
-fn each_shard_keeps_an_even_part_until_the_cluster_is_finalized() {
-    let mut shards = Shards::new(limits(Some(8), None), 0);
-    shards.fill(2);
-    shards.run(3_000, &[2]);
-    assert_eq!(shards.running.len(), 2);
-    shards.finalize();
-    shards.run(5_000, &[2]);
-    assert_eq!(shards.running.len(), 8);
-}
-
-#[test]
 fn a_lowered_limit_holds_at_once_and_busy_shards_divide_it_evenly() {
     let mut shards = Shards::new(limits(Some(20), None), 0);
-    shards.finalize();
     shards.fill(2);
     shards.run(5_000, &[2]);
     assert_eq!(shards.running.len(), 20);
@@ -267,7 +252,6 @@ fn a_lowered_limit_holds_at_once_and_busy_shards_divide_it_evenly() {
 fn an_added_shard_starts_no_job_until_shard_0_has_answered() {
     for (limit, expected) in [(Some(8), 8), (None, 40)] {
         let mut shards = Shards::grown_from(1, limits(limit, None), 0);
-        shards.finalize();
         shards.fill(3);
         for _ in 0..10 {
             shards.poll(3, 100);
@@ -283,7 +267,6 @@ fn an_added_shard_starts_no_job_until_shard_0_has_answered() {
 #[test]
 fn a_shard_that_is_added_during_a_pause_starts_no_job_until_the_pause_ends() {
     let mut shards = Shards::grown_from(1, limits(None, None), 0);
-    shards.finalize();
     shards.fill(3);
     shards.worlds[0].asked(pause(true));
     shards.configure(limits(Some(100), None));
@@ -300,7 +283,6 @@ fn a_shard_that_is_added_during_a_pause_starts_no_job_until_the_pause_ends() {
 fn an_added_shard_serves_a_group_that_shard_0_does_not_have() {
     let mut shards = Shards::grown_from(2, limits(None, None), 0);
     shards.worlds[0] = World::usual();
-    shards.finalize();
     shards.fill(2);
     shards.poll(2, 100);
     shards.run(1_000, &[]);
@@ -315,7 +297,6 @@ fn a_limit_below_the_shard_count_holds_and_every_busy_shard_gets_its_turn() {
         limits(Some(1), Some(2)),
     ] {
         let mut shards = Shards::new(limits(None, None), 0);
-        shards.finalize();
         shards.configure(settings);
         (0..SHARDS - 1).for_each(|shard| shards.fill(shard));
         shards.worlds[SHARDS - 1].publish(0, &[b"only job".as_slice()]);

@@ -17,13 +17,13 @@ const SHELF_JOBS: usize = 3;
 
 fn world() -> World {
     let mut world = World::usual();
-    world.groups.allow_shelves(SHELF_JOBS);
+    world.groups.set_shelf_size(SHELF_JOBS);
     world
 }
 
 fn crash(world: &mut World) {
     world.crash(0);
-    world.groups.allow_shelves(SHELF_JOBS);
+    world.groups.set_shelf_size(SHELF_JOBS);
 }
 
 fn id(number: u64) -> ScheduleId {
@@ -217,17 +217,9 @@ fn a_recurring_schedule_replaces_a_shelved_job_of_the_same_name() {
 }
 
 #[test]
-fn the_old_limits_hold_until_shelves_are_allowed() {
+fn a_record_can_be_scheduled_ten_years_ahead_and_no_further() {
     let mut world = World::usual();
     let is_refused = |answer| matches!(answer, GroupReply::Refused(_));
-    assert!(is_refused(world.asked(add(0, limits::SHELVED_MS_MAX))));
-    for number in 1..=limits::SCHEDULES_MAX as u64 {
-        assert!(!is_refused(world.asked(add(number, 100))));
-    }
-    assert!(is_refused(world.asked(add(0, 100))));
-    assert_eq!(world.group_log.len(), limits::SCHEDULES_MAX);
-
-    world.groups.allow_shelves(limits::SHELF_JOBS);
     assert!(is_refused(world.asked(add(0, limits::SHELVED_MS_MAX + 1))));
     assert!(!is_refused(world.asked(add(0, limits::SHELVED_MS_MAX))));
 }

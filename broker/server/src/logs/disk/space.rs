@@ -200,7 +200,7 @@ impl Cluster {
         tokio::join!(announce, hand_over, self.announce_free_space(room));
     }
 
-    /// A store can be named only after `cluster finalize`, so the frame waits for that too.
+    /// Tells the peers this broker's free space, while the cluster has a history store.
     async fn announce_free_space(&self, room: &DiskSpace) {
         loop {
             if self.catalogue.current().history_store().is_some() {

@@ -22,10 +22,9 @@ impl SharePost {
         self.0.get_or_init(|| Box::new(send));
     }
 
-    /// Lets a shard's groups divide their limits, and sends their messages. Does nothing while the post is closed.
+    /// Sends the messages of a shard's groups. Does nothing while the post is closed.
     pub(super) fn collect(&self, groups: &mut Groups, stream: &Arc<StreamSpec>) {
         let Some(send) = self.0.get() else { return };
-        groups.start_sharing();
         for message in groups.take_share_messages() {
             send(Arc::clone(stream), message);
         }

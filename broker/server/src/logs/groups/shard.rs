@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use felix_engine::groups::{
     Acks, Description, Effect, FeedEnd, FeedId, GroupReply, GroupRequest, Groups, Input,
-    LiveRecords, Moment, NewSchedule, Retained, ScheduleId, ShareMessage, Ticket, Totals, limits,
+    LiveRecords, Moment, NewSchedule, Retained, ScheduleId, ShareMessage, Ticket, Totals,
 };
 use felix_engine::transactions::{Gate, OpenTransaction};
 use felix_engine::{AppendRefused, Draft, ReaderEnd, SubscribeRefused};
@@ -146,14 +146,13 @@ fn next_ticket() -> Ticket {
 
 impl ShardGroups {
     pub(super) fn new(
-        mut core: Groups,
+        core: Groups,
         group_log: Log,
         stream: &Arc<StreamActor>,
         post: SharePost,
         spec: Arc<StreamSpec>,
         quota: Option<Box<dyn StreamQuota>>,
     ) -> Self {
-        core.allow_shelves(limits::SHELF_JOBS);
         Self {
             core,
             group_log,

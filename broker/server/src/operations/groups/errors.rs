@@ -1,7 +1,6 @@
 //! Maps the refusals of consumer groups to error codes.
 
 use felix_engine::groups::{GroupRefused, SettleRefused, limits};
-use felix_model::Remedy;
 use felix_wire::error::{Code, Failure, Retry};
 
 /// The error for a refused group request.
@@ -10,14 +9,7 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
     let invalid = |message| Failure::new(Code::InvalidRequest, message);
     match why {
         GroupRefused::OutOfRange { .. } => invalid(message).with_reason("out_of_range"),
-        GroupRefused::TooFarAhead { limit_ms, .. } => {
-            let advice = if limit_ms < limits::SHELVED_MS_MAX {
-                format!("; to raise it to ten years, {}", Remedy::Finalize)
-            } else {
-                String::new()
-            };
-            invalid(message + &advice).with_reason("too_far_ahead")
-        }
+        GroupRefused::TooFarAhead { .. } => invalid(message).with_reason("too_far_ahead"),
         GroupRefused::Deleted => invalid(message).with_reason("group_deleted"),
         GroupRefused::BadPolicy(_) => invalid(message).with_reason("bad_retry_policy"),
         GroupRefused::BadSettings(_) => invalid(message).with_reason("bad_group_settings"),
@@ -39,14 +31,11 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
         }
         GroupRefused::TooManySchedules { count, .. } => {
             let advice = if count < limits::SHELVED_MAX {
-                format!(
-                    "; at most 10,000 may recur, and the limit for all is 10,000 and 64 MiB until you {}",
-                    Remedy::Finalize
-                )
+                "; at most 10,000 may recur"
             } else {
-                "; cancel some, or use a stream with more shards".to_owned()
+                "; cancel some, or use a stream with more shards"
             };
-            Failure::new(Code::LimitExceeded, message + &advice).with_reason("schedules")
+            Failure::new(Code::LimitExceeded, message + advice).with_reason("schedules")
         }
         GroupRefused::TooManyPolls { .. } => Failure::new(Code::Overloaded, message)
             .with_reason("polls")

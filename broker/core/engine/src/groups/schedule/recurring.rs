@@ -40,7 +40,7 @@ impl Schedules {
             return Err(GroupRefused::TooManySchedules { count, bytes });
         }
         self.unshelve(core, &id);
-        self.check_room(&id, batch.len() as u64)?;
+        self.check_room(&id)?;
         let due = match self.recurring(&id) {
             Some(old) if old.cron.has_same_runs(&cron) => old.run,
             Some(_) | None => cron.after(core.wall()).ok_or(GroupRefused::NeverRuns)?,

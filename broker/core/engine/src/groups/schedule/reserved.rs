@@ -66,8 +66,8 @@ impl Schedules {
         if self.is_paused && !schedules.is_empty() {
             return Err(GroupRefused::StorageFull);
         }
-        for NewSchedule { id, due, batch } in &schedules {
-            self.admit(id, core.wall(), *due, batch.len() as u64)?;
+        for NewSchedule { id, due, .. } in &schedules {
+            self.admit(id, core.wall(), *due)?;
         }
         Ok(schedules)
     }

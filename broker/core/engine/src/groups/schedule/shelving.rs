@@ -24,12 +24,12 @@ use crate::groups::{
 const MERGED_FACTOR: usize = 8;
 
 /// The schedules that are not held in memory.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Shelved {
     pub(super) waiting: Shelves,
     fired: Shelves,
-    /// The number of jobs on a new shelf. `None` while an older release may have to read the group log.
-    pub(super) size: Option<usize>,
+    /// The number of jobs on a new shelf.
+    size: usize,
     /// Whether shelves or due jobs are being read.
     pub(super) is_reading: bool,
     /// The offsets of the due jobs that could not be read. Later jobs pass them until `retry_at`.
@@ -37,6 +37,20 @@ pub(super) struct Shelved {
     pub(super) retry_at: TimeMs,
     /// The requests that wait for the shelves to be loaded.
     deferred: Vec<(Ticket, GroupRequest)>,
+}
+
+impl Default for Shelved {
+    fn default() -> Self {
+        Self {
+            waiting: Shelves::default(),
+            fired: Shelves::default(),
+            size: limits::SHELF_JOBS,
+            is_reading: false,
+            unreadable: BTreeSet::new(),
+            retry_at: TimeMs::ZERO,
+            deferred: Vec::new(),
+        }
+    }
 }
 
 impl Shelved {
@@ -91,8 +105,8 @@ fn remembered_since(now: TimeMs) -> TimeMs {
 }
 
 impl Schedules {
-    pub(in crate::groups) fn allow_shelves(&mut self, size: usize) {
-        self.shelved.size = Some(size.clamp(1, limits::SHELF_JOBS));
+    pub(in crate::groups) fn set_shelf_size(&mut self, size: usize) {
+        self.shelved.size = size.clamp(1, limits::SHELF_JOBS);
     }
 
     pub(in crate::groups) fn is_loaded(&self) -> bool {
@@ -231,9 +245,10 @@ impl Schedules {
     /// Moves the latest waiting jobs to a new shelf, if there are enough to fill it.
     pub(super) fn shelve_waiting(&mut self, core: &mut Core) {
         let single = self.due.len().saturating_sub(self.recurring);
-        let Some(size) = self.shelved.size.filter(|size| single >= *size) else {
+        let size = self.shelved.size;
+        if single < size {
             return;
-        };
+        }
         let jobs = self.due.iter().rev().filter_map(|(due, at, id)| {
             let schedule = self.by_id.get(id).filter(|it| it.recurring.is_none())?;
             Some(Job::new(id, *due, *at, schedule.bytes))
@@ -244,7 +259,8 @@ impl Schedules {
 
     /// Moves the ids of appended records to a new shelf, if there are enough to fill it.
     pub(super) fn shelve_fired(&mut self, core: &mut Core) {
-        if let Some(size) = self.shelved.size.filter(|size| self.fired.len() >= *size) {
+        let size = self.shelved.size;
+        if self.fired.len() >= size {
             let jobs = self.fired.iter().map(|(id, at)| Job::new(id, *at, 0, 0));
             let jobs = jobs.collect();
             self.shelve(core, ShelfKind::Fired, jobs, size);

@@ -84,9 +84,8 @@ pub(crate) struct Grant {
     pub(crate) name: NodeId,
     pub(crate) certificate: String,
     pub(crate) role: Role,
-    /// Members of older releases send neither `terms` nor `tenant`.
-    pub(crate) terms: Option<Terms>,
-    pub(crate) tenant: Option<TenantId>,
+    pub(crate) terms: Terms,
+    pub(crate) tenant: TenantId,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -269,8 +268,8 @@ impl Member {
             certificate: terms.issue(&self.home, &application.public_key, address, member)?,
             name,
             role,
-            terms: Some(terms),
-            tenant: Some(self.settings.tenant.clone()),
+            terms,
+            tenant: self.settings.tenant.clone(),
         })
     }
 

@@ -216,13 +216,13 @@ pub(crate) async fn apply(
             "Warning: this host replaces {name} and takes its name, so --name {given} is not used."
         );
     }
-    let number = save_grant(home, &grant, &key, ca, &member)?;
+    let number = save_grant(home, &grant, &key, &member)?;
     let settings = Settings {
         format: home::FORMAT,
         name: grant.name,
         address: application.address,
         zone: host.zone.map(|zone| zone.to_string()),
-        tenant: grant.tenant.unwrap_or_else(|| token.key.tenant.clone()),
+        tenant: grant.tenant,
         member: number,
         sponsor: number.map(|_| member),
     };
@@ -285,19 +285,11 @@ pub(crate) async fn rejoin(
     let request = client::trusting(&ca)?.post(member.url(port::HOST, "/v1/join"));
     let grant: Grant = client::call(request.json(&application)).await?;
     drop(socket);
-    // Members of older releases do not check this.
-    if grant.name != application.name {
-        let message = format!(
-            "the token replaces {}; invite {} with --replace",
-            grant.name, application.name
-        );
-        return Err(Failure::conflict("wrong_invitation", message));
-    }
     // A member returns under a new number, and copies the ledger from the majority that admitted it.
     if home.path(home::CONTROL_PLANE).exists() {
         fs::remove_dir_all(home.path(home::CONTROL_PLANE))?;
     }
-    let number = save_grant(home, &grant, &key, ca, &member)?;
+    let number = save_grant(home, &grant, &key, &member)?;
     let settings = Settings {
         name: grant.name,
         address: application.address,
@@ -316,10 +308,9 @@ fn save_grant(
     home: &Home,
     grant: &Grant,
     key: &KeyPair,
-    ca: String,
     member: &Address,
 ) -> Result<Option<u64>, Failure> {
-    let terms = grant.terms.clone().unwrap_or_else(|| Terms::first(ca));
+    let terms = &grant.terms;
     home.write(home::KEY, &key.serialize_pem())?;
     terms.save(home, &grant.certificate)?;
     match &grant.role {
