@@ -69,7 +69,7 @@ async fn list(
     all: bool,
     limit: usize,
 ) -> Result<(), Failure> {
-    let ask = |shard| async move { Ok(client.raw().transactions(shard, !all, limit).await?) };
+    let ask = |shard| async move { Ok(client.raw().transactions_of(shard, !all, limit).await?) };
     let coordinators = StreamId::transactions().stream;
     let mut found = Partial::of_stream(coordinators.as_str(), TRANSACTION_SHARDS, ask).await?;
     found.rows.sort_by(|one, other| one.id.cmp(&other.id));

@@ -30,12 +30,29 @@ pub struct OpenTransaction {
 }
 
 impl Raw {
-    /// Lists the transactional ids of one coordinator that the caller may use. With `unfinished`, lists only ids that
-    /// have an unfinished transaction. Stops fetching once it has more than `limit` ids.
+    /// Lists the transactional ids that the caller may use, sorted. With `unfinished`, lists only ids that have an
+    /// unfinished transaction. Stops fetching from a coordinator once it has given more than `limit` ids.
+    ///
+    /// # Errors
+    /// If any coordinator does not answer.
+    pub async fn transactions(
+        &self,
+        unfinished: bool,
+        limit: usize,
+    ) -> Result<Vec<TransactionListing>, CallFailed> {
+        let mut found = Vec::new();
+        for shard in 0..TRANSACTION_SHARDS {
+            found.extend(self.transactions_of(shard, unfinished, limit).await?);
+        }
+        found.sort_by(|one, other| one.id.cmp(&other.id));
+        Ok(found)
+    }
+
+    /// Like [`Raw::transactions`], for one coordinator.
     ///
     /// # Errors
     /// If the coordinator does not answer.
-    pub async fn transactions(
+    pub async fn transactions_of(
         &self,
         shard: u32,
         unfinished: bool,
@@ -64,7 +81,7 @@ impl Raw {
         }
         let mut ids = HashMap::new();
         for shard in 0..TRANSACTION_SHARDS {
-            let Ok(known) = self.transactions(shard, true, usize::MAX).await else {
+            let Ok(known) = self.transactions_of(shard, true, usize::MAX).await else {
                 break;
             };
             ids.extend(known.into_iter().map(|it| (it.producer, it.id)));
