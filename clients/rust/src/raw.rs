@@ -6,6 +6,7 @@
 
 mod coordinators;
 mod history;
+mod last_record;
 mod leaders;
 mod listings;
 
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use self::coordinators::Coordinated;
+pub use self::last_record::end_of_records;
 pub use self::listings::OpenTransaction;
 use crate::address::Address;
 use crate::calls::{CallOptions, Dispatched, Repeat};

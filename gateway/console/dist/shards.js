@@ -39,3 +39,8 @@ export function missingShards(failed) {
 export function ifServed(shards, figure) {
     return shards.some((shard) => shard.error !== null) ? "–" : figure;
 }
+const RECORDS_MAX = 2 ** 48;
+export function recordCount(shards, show) {
+    const offsets = shards.reduce((sum, shard) => sum + shard.end - shard.start, 0);
+    return offsets > RECORDS_MAX ? "–" : ifServed(shards, show(offsets));
+}

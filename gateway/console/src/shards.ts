@@ -51,3 +51,12 @@ export function missingShards(failed: ReadonlyMap<number, string>): HTMLElement[
 export function ifServed(shards: readonly Shard[], figure: string): string {
   return shards.some((shard) => shard.error !== null) ? "–" : figure;
 }
+
+/** No shard holds this many records. Offsets that lie further apart include the gap that a restore leaves. */
+const RECORDS_MAX = 2 ** 48;
+
+/** How many records these shards hold, or a dash if their offsets do not tell. */
+export function recordCount(shards: readonly Shard[], show: (count: number) => string): string {
+  const offsets = shards.reduce((sum, shard) => sum + shard.end - shard.start, 0);
+  return offsets > RECORDS_MAX ? "–" : ifServed(shards, show(offsets));
+}

@@ -7,7 +7,9 @@ use axum::Json;
 use axum::extract::{Path, Query};
 use bytes::Bytes;
 use felix_client::Client;
-use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, RawError, RawFetch};
+use felix_client::raw::{
+    FetchShard, FetchStream, FetchedShard, List, RawError, RawFetch, end_of_records,
+};
 use felix_model::{Record, Records, internal_headers};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -312,6 +314,10 @@ async fn onwards(log: &Log<'_>, shard: &Shard, from: u64, count: u64) -> Result<
     })
 }
 
+/// A short page this far from a shard's start may begin in a gap, such as a restore leaves. It then begins where the
+/// gap does, so that the page before it has records.
+const GAP_MIN: u64 = 1 << 26;
+
 /// Returns the last `count` records before the offset `before`. Compaction leaves gaps, so the offset at which
 /// those records start is unknown. The scanned range grows until it holds enough records, and shrinks if it holds
 /// more bytes than one page may read.
@@ -328,7 +334,13 @@ async fn below(log: &Log<'_>, shard: &Shard, before: u64, count: u64) -> Result<
             continue;
         }
         let first = records.front().and_then(|row| row.offset);
-        let from = if enough { first.unwrap_or(from) } else { from };
+        let from = if enough {
+            first.unwrap_or(from)
+        } else if from.saturating_sub(shard.start) > GAP_MIN {
+            end_of_records(log.client, log.stream, log.shard, from).await?
+        } else {
+            from
+        };
         return Ok(Page {
             shard: log.shard,
             from,

@@ -5,7 +5,7 @@ import { fill, h } from "../dom.js";
 import { bytes, count, plural, rate, short } from "../format.js";
 import { badge, card, poll, skeleton, stat } from "../parts.js";
 import { link, path } from "../router.js";
-import { ifServed } from "../shards.js";
+import { ifServed, recordCount } from "../shards.js";
 import { lagSeries, rates } from "../state.js";
 const EVERY_MS = 2000;
 const SHOWN = 8;
@@ -64,13 +64,12 @@ function storageStat({ scope, bytes: used, limit_bytes: limit }) {
 }
 function drawNumbers(where, space, streams, caches, groups) {
     const all = streams.items.flatMap((stream) => stream.shards);
-    const records = all.reduce((sum, shard) => sum + shard.end - shard.start, 0);
     const size = all.reduce((sum, shard) => sum + shard.bytes, 0);
     const progress = groups?.flatMap((group) => group.shards);
     const behind = progress?.reduce((sum, shard) => sum + shard.lag, 0);
     const letters = progress?.reduce((sum, shard) => sum + shard.dead_letters, 0);
     const total = rates.total(space);
-    fill(where, stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")), stat("Throughput", ifServed(all, rate(total.last)), "records published"), stat("Stored", ifServed(all, short(records)), `records, ${ifServed(all, bytes(size))}`), stat("Caches", h("a", { href: path(space, "caches") }, caches === null ? "–" : count(caches.length))), stat("Groups", h("a", { href: path(space, "groups") }, groups === null ? "–" : count(groups.length)), `${behind === undefined ? "–" : short(behind)} records behind`), letters === undefined ? stat("Dead letters", "–") : stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))));
+    fill(where, stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")), stat("Throughput", ifServed(all, rate(total.last)), "records published"), stat("Stored", recordCount(all, short), `records, ${ifServed(all, bytes(size))}`), stat("Caches", h("a", { href: path(space, "caches") }, caches === null ? "–" : count(caches.length))), stat("Groups", h("a", { href: path(space, "groups") }, groups === null ? "–" : count(groups.length)), `${behind === undefined ? "–" : short(behind)} records behind`), letters === undefined ? stat("Dead letters", "–") : stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))));
 }
 function drawBusiest(where, space, streams) {
     const ranked = streams

@@ -6,7 +6,7 @@ import { bytes, count, duration, rate } from "../format.js";
 import { empty } from "../overlay.js";
 import { badge, heading, poll, skeleton, table } from "../parts.js";
 import { path, setQuery } from "../router.js";
-import { ifServed } from "../shards.js";
+import { ifServed, recordCount } from "../shards.js";
 import { rates } from "../state.js";
 export const streams = (params) => {
     const space = params["ns"] ?? "default";
@@ -58,7 +58,7 @@ function streamTable(space, rows) {
     return table([
         { name: "Stream", kind: "wide", cell: (stream) => [h("a", { href: path(space, "streams", stream.stream) }, stream.stream), " ", kinds(stream)] },
         { name: "Shards", kind: "num", cell: (stream) => [String(stream.shards.length), stream.shards.some((shard) => shard.error !== null) ? [" ", badge("unavailable", "bad")] : null] },
-        { name: "Records", kind: "num", cell: (stream) => ifServed(stream.shards, count(stream.shards.reduce((sum, shard) => sum + shard.end - shard.start, 0))) },
+        { name: "Records", kind: "num", cell: (stream) => recordCount(stream.shards, count) },
         { name: "Size", kind: "num", cell: (stream) => ifServed(stream.shards, bytes(size(stream))) },
         { name: "", kind: "pic", cell: (stream) => meter(size(stream) / top, undefined, `size of ${stream.stream}`) },
         { name: "Retention", kind: "num", cell: kept },

@@ -7,7 +7,7 @@ import { fill, h } from "../dom.js";
 import { bytes, count, plural, rate, short } from "../format.js";
 import { badge, card, poll, skeleton, stat } from "../parts.js";
 import { link, path, type Context, type View } from "../router.js";
-import { ifServed } from "../shards.js";
+import { ifServed, recordCount } from "../shards.js";
 import { lagSeries, rates } from "../state.js";
 import type { Broker, Cache, Group, Page, Storage, Stream } from "../types.js";
 
@@ -81,7 +81,6 @@ function storageStat({ scope, bytes: used, limit_bytes: limit }: Storage): HTMLE
 
 function drawNumbers(where: HTMLElement, space: string, streams: Page<Stream>, caches: Cache[] | null, groups: Group[] | null): void {
   const all = streams.items.flatMap((stream) => stream.shards);
-  const records = all.reduce((sum, shard) => sum + shard.end - shard.start, 0);
   const size = all.reduce((sum, shard) => sum + shard.bytes, 0);
   const progress = groups?.flatMap((group) => group.shards);
   const behind = progress?.reduce((sum, shard) => sum + shard.lag, 0);
@@ -91,7 +90,7 @@ function drawNumbers(where: HTMLElement, space: string, streams: Page<Stream>, c
     where,
     stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")),
     stat("Throughput", ifServed(all, rate(total.last)), "records published"),
-    stat("Stored", ifServed(all, short(records)), `records, ${ifServed(all, bytes(size))}`),
+    stat("Stored", recordCount(all, short), `records, ${ifServed(all, bytes(size))}`),
     stat("Caches", h("a", { href: path(space, "caches") }, caches === null ? "–" : count(caches.length))),
     stat("Groups", h("a", { href: path(space, "groups") }, groups === null ? "–" : count(groups.length)), `${behind === undefined ? "–" : short(behind)} records behind`),
     letters === undefined ? stat("Dead letters", "–") : stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))),

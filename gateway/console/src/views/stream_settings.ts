@@ -8,7 +8,7 @@ import { bytes, count, rate } from "../format.js";
 import type { Shard as Assignment } from "../health.js";
 import { badge, card, facts, poll, table } from "../parts.js";
 import { link } from "../router.js";
-import { ifServed } from "../shards.js";
+import { ifServed, recordCount } from "../shards.js";
 import { rates } from "../state.js";
 import type { Page, Shard, ShardHistory, StreamFull } from "../types.js";
 import { watchCard } from "./cluster_health.js";
@@ -54,7 +54,7 @@ function shardTable(space: string, stream: string, rows: Shard[]): HTMLElement {
       { name: "Shard", cell: (shard) => [h("a", { href: link([space, "streams", stream], { shard: shard.shard }) }, String(shard.shard)), shard.error === null ? null : [" ", badge("unavailable", "bad"), h("div", { class: "muted small-text" }, shard.error_message)]] },
       { name: "Oldest", kind: "num", cell: (shard) => ifServed([shard], count(shard.start)) },
       { name: "Next", kind: "num", cell: (shard) => ifServed([shard], count(shard.end)) },
-      { name: "Records", kind: "num", cell: (shard) => ifServed([shard], count(shard.end - shard.start)) },
+      { name: "Records", kind: "num", cell: (shard) => recordCount([shard], count) },
       { name: "Size", kind: "num", cell: (shard) => ifServed([shard], bytes(shard.bytes)) },
       { name: "Last two minutes", kind: "pic", cell: (shard) => spark(rates.ofShard(space, stream, shard.shard), `rate of shard ${shard.shard}`) },
       { name: "Rate", kind: "num", cell: (shard) => ifServed([shard], rate(rates.ofShard(space, stream, shard.shard).last)) },

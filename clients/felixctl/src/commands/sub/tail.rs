@@ -2,7 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use felix_client::raw::end_of_records;
 use felix_client::{CallFailed, Client, PageLimits, ReadFailed, Retry};
+
+/// A search that finds nothing new in this many offsets has met a gap, such as a restore leaves.
+const GAP_MIN: u64 = 1 << 26;
 
 /// A record's offset and time.
 #[derive(Clone, Copy, Debug)]
@@ -96,10 +100,11 @@ async fn search(
         end: Some(end),
         ..PageLimits::default()
     };
-    let mut span = count as u64;
+    let (mut anchor, mut span, mut found) = (end, count as u64, 0);
     loop {
         let mut records = VecDeque::new();
-        let mut next = end.saturating_sub(span);
+        let from = anchor.saturating_sub(span);
+        let mut next = from;
         let mut from_start = next == 0;
         while next < end {
             match client.stream_read(stream, shard, next, limits).await {
@@ -123,6 +128,13 @@ async fn search(
         if from_start || records.len() == count {
             return Ok((records, next.min(end)));
         }
-        span = span.saturating_mul(4);
+        if span >= GAP_MIN && records.len() == found {
+            // Widening across the gap would read every record before it.
+            anchor = end_of_records(client, stream, shard, from).await?;
+            span = count as u64;
+        } else {
+            span = span.saturating_mul(4);
+        }
+        found = records.len();
     }
 }
