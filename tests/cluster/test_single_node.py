@@ -8,8 +8,9 @@ import threading
 
 import pytest
 
+from cluster import disks
 from rig.ports import free_ports
-from rig.processes import stop
+from rig.processes import is_ready, stop
 from rig.separate import ControlPlane
 from rig.waiting import PATIENCE, until
 
@@ -96,3 +97,39 @@ def test_a_single_broker_with_an_empty_disk_does_not_serve_its_streams_as_empty(
     servers.start_broker(data_dir=servers.home / "empty")
     assert servers.attempt("read", "orders", timeout="2s").returncode != 0
     assert servers.attempt("doctor", *servers.as_operator()).returncode != 0
+
+
+def test_a_broker_with_an_empty_disk_does_not_take_the_place_of_a_restored_one(servers, tmp_path):
+    broker = servers.start_broker()
+    servers.run("pub", "orders", "kept")
+    servers.run("backup", tmp_path / "backup", "--broker-admin-url", servers.admin_url, *servers.as_operator())
+    stop(broker)
+    restored = tmp_path / "restored"
+    servers.run("restore", tmp_path / "backup", "--data-dir", restored)
+    api, admin = (f"127.0.0.1:{port}" for port in free_ports(2))
+    variables = {"DATA_DIR": str(restored / "controlplane"), "BIND": api, "METRICS_BIND": admin}
+    variables = {f"FELIX_CONTROLPLANE_{name}": value for name, value in variables.items()}
+    process = servers.spawn("restored", ["felix-controlplane"], variables)
+    servers.started("restored", process, lambda: is_ready(f"http://{admin}"))
+    servers.broker_settings["controlplane_url"] = servers.environment["FELIX_CONTROLPLANE_URL"] = f"http://{api}"
+
+    servers.spawn_broker("empty", data_dir=tmp_path / "empty")
+    until(lambda: "adopt" in servers.attempt("doctor", *servers.as_operator()).stdout, "doctor's advice")
+    assert servers.attempt("pub", "orders", "lost", timeout="2s").returncode != 0
+
+
+def test_keep_leaves_the_backups_of_another_single_node(tmp_path):
+    shared = tmp_path / "backups"
+    for name in "one", "two":
+        (tmp_path / name).mkdir()
+        with ControlPlane(tmp_path / name) as servers:
+            servers.point_felixctl()
+            servers.start_broker()
+            servers.run("backup", shared, "--keep", 1, "--broker-admin-url", servers.admin_url, *servers.as_operator())
+    assert len(list(shared.glob("felix-*"))) == 2
+
+
+def test_a_backup_fails_rather_than_fill_the_disk(small_single, backup):
+    small_single.publish("orders", disks.records(disks.DISK_MIB * 50))
+    failed = small_single.attempt("backup", backup)
+    assert failed.returncode != 0 and "would fill the broker's disk" in failed.stderr

@@ -128,7 +128,7 @@ pub(crate) async fn run(
         retrying(|| cluster.adopt_time()).await?;
     }
     let mut backup = Writer::begin(to, Kind::Cluster, options, cluster.events.clone()).await?;
-    backup.set_cluster(catalogue.cluster().id());
+    backup.set_cluster(catalogue.cluster().origin());
     let mut attempts = 1;
     let (shards, checked) = loop {
         let attempt = async {

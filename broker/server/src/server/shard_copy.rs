@@ -208,6 +208,12 @@ impl Job {
     }
 
     fn copy_data<S: Spec>(&self, spec: &S, log: &Log) -> Result<Copied, CopyFailed> {
+        let bytes = log.reader().bytes();
+        if log.space.would_fill(bytes) {
+            return Err(failed(format!(
+                "a copy of the shard needs {bytes} bytes, and would fill the broker's disk; free space or grow the disk"
+            )));
+        }
         let to = spec.directory(&self.to, self.shard);
         let copied = match &self.noted {
             None => self.copy_current(log, &to)?,

@@ -54,6 +54,9 @@ pub struct Cluster {
     founder: Option<(BrokerId, Revision)>,
     #[serde(default, skip_serializing_if = "is_default")]
     id: Option<String>,
+    /// Whether it was restored from a backup, and no broker has founded it since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    awaits_restored_data: bool,
     placements: SharedMap<ResourceId, Arc<Placement>>,
     loads: Loads,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -116,6 +119,19 @@ impl Cluster {
     #[must_use]
     pub const fn is_formed(&self) -> bool {
         self.founder.is_some()
+    }
+
+    /// Whether the records of its streams are in a restored directory, whose broker has not registered yet.
+    #[must_use]
+    pub const fn awaits_restored_data(&self) -> bool {
+        self.awaits_restored_data
+    }
+
+    /// What tells its backups from those of other clusters: its id, or else its founder's disk.
+    #[must_use]
+    pub fn origin(&self) -> Option<&str> {
+        let founder = self.founder.and_then(|(id, _)| self.broker(id));
+        self.id().or_else(|| Some(founder?.spec.disk_id.as_str()))
     }
 
     /// The live and down brokers, by id. A removed broker stays listed until it stops, so that it can forward its
@@ -306,6 +322,7 @@ impl Cluster {
                 }
                 if *founder {
                     self.founder = Some((broker.id, Revision(revision.0 + self.epoch)));
+                    self.awaits_restored_data = false;
                     self.features = self.supported_features();
                 }
             }
@@ -330,6 +347,7 @@ impl Cluster {
             Event::ClusterRestored => {
                 *self = Self {
                     id: self.id.take(),
+                    awaits_restored_data: true,
                     epoch: self.epoch,
                     ..Self::default()
                 }
