@@ -59,6 +59,7 @@ summarize() {
   list_failures "${broken[@]}" >"$results/failed"
   printf '\ntests: %d passed, %d failed, %d skipped\n' "$passed" "$failed" "$skipped"
   [ "${#broken[@]}" -eq 0 ] && return
+  df -P "${TMPDIR:-/tmp}" | awk 'NR == 2 && $4 * 10 < $2 { print "The disk has less than a tenth free, so every test that needs doctor to pass fails." }'
   echo "failed steps: ${broken[*]}"
   return 1
 }

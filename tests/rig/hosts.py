@@ -144,12 +144,12 @@ class Host:
         os.close(self.namespace)
 
     def findings(self):
-        """What `doctor` does not like. The disk of the test machine may be nearly full."""
+        """What `doctor` does not like."""
         found = json.loads(self.attempt("felixctl doctor --json").stdout)["items"]
         if "FAKETIME" in self.environment:
             # A certificate's age comes from its file's time, which libfaketime does not move.
             found = [one for one in found if "its certificate expires" not in one["detail"]]
-        return [one for one in found if one["status"] != "ok" and (one.get("problem") or "its disk" not in one["detail"])]
+        return [one for one in found if one["status"] != "ok"]
 
     def problems(self, reason):
         """The fields of each problem that `doctor` finds with this reason, by its check."""
