@@ -250,7 +250,7 @@ def test_a_backup_shows_its_progress_on_a_terminal(single, backup):
         while more := os.read(screen, 4096):
             shown += more
     assert running.wait(PATIENCE) == 0
-    assert re.search(rb"reading the backup [^\r]*B/[\d.]+ KiB", shown), shown
+    assert re.search(rb"reading [\d.]+ KiB of the backup: [\d.]+ (Ki)?B", shown), shown
 
 
 def test_a_new_replica_copies_only_the_local_part(start):

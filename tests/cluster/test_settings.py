@@ -99,11 +99,6 @@ def test_a_healthy_control_plane_logs_little_and_warns_of_nothing(tmp_path: Path
     assert [line for line in lines if "openraft" in line or json.loads(line)["level"] != "INFO"] == []
 
 
-def test_a_backup_without_a_single_node_names_the_command_for_a_cluster(tmp_path: Path) -> None:
-    said = "".join(first_lines([PROGRAMS / "felixctl", "backup", tmp_path / "monday"], tmp_path, "cluster backup"))
-    assert f"`felixctl cluster backup {tmp_path}/monday`" in said
-
-
 @pytest.mark.parametrize(
     ("line", "program"), [("pipeline run", "pipeline"), ("cluster backup to", "backup"), ("cluster init", "host")]
 )

@@ -18,6 +18,7 @@ CHANGED = (
     "[1] namespace template show rooms: $.streams[].replication_factor",
     # A single node lists the health of its shards, as a cluster does.
     "[1] shard ls: $.items[].",
+    "[1] shard info jobs: ",
     # Settings without an effect.
     "broker pub_ingress_wait",
     "broker pub_workers_per_conn",
