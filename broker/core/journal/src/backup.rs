@@ -3,23 +3,24 @@
 //! A copy is an ordinary log directory without indexes. It holds the segments up to a batch boundary, and a durable
 //! mark (the file that records how far the log is synced). It can be opened and inspected like any other log.
 
+pub mod skip;
 pub mod tree;
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use felix_model::{Generation, Offset, TimeMs};
+use felix_model::{Generation, Offset};
 
 use crate::disk::{Disk, DiskError, DiskFile, IoContext};
-use crate::limits::{RESTORE_SKIPS_GENERATIONS, RESTORED_VERSION_MAX, RESTORED_VERSIONS_PER_MS};
+use crate::durable;
+use crate::limits::RESTORE_SKIPS_GENERATIONS;
 use crate::log::{
     APPEND_TIMES, Damage, DamageKind, End, Entry, Kind, LogOptions, Manifest, OpenFiles,
     OpenRefused, SearchFailed, Segment, SharedLog, Sparse, Stop, SyncFailed, mark_file,
     open_existing, read_mark, segment_path,
 };
 use crate::reader::LogReader;
-use crate::{data_dir, durable};
 
 /// The offsets and size of a finished copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,46 +129,6 @@ pub fn restore(
         durable::replace(disk.as_ref(), &mark_file(to), &mark.encode())?;
     }
     Ok(copied)
-}
-
-/// Calls [`skip_versions`] for every cache in the restored data directory `root`.
-pub fn skip_cache_versions(disk: &dyn Disk, root: &Path, now: TimeMs) -> Result<(), CopyRefused> {
-    let caches = data_dir::cache_logs(disk, root)?;
-    caches
-        .iter()
-        .try_for_each(|cache| skip_versions(disk, &cache.dir, now))
-}
-
-/// Makes the restored log of a cache continue at an offset that is derived from the clock. A cache's offsets are its
-/// versions and fencing tokens, and the original may have given out any number of them after the backup.
-///
-/// The log then looks as if compaction had removed the skipped records, deletions among them. So replicas copy the gap,
-/// and a watch that resumes below its end gets the current values. Call it before the log is moved into place, because a
-/// crash leaves it damaged.
-pub fn skip_versions(disk: &dyn Disk, dir: &Path, now: TimeMs) -> Result<(), CopyRefused> {
-    let next = now.0.saturating_mul(RESTORED_VERSIONS_PER_MS);
-    let next = next.min(RESTORED_VERSION_MAX);
-    let Some(mark) = read_mark(disk, dir)?.filter(|mark| mark.next < next) else {
-        return Ok(());
-    };
-    let mut manifest = Manifest::read(disk, dir)??;
-    manifest.put(Entry {
-        base: mark.segment,
-        sparse: Sparse {
-            bytes: mark.bytes,
-            next,
-        },
-        serial: 0,
-    });
-    manifest.cleaned_to = next;
-    manifest.tombstone_floor = next;
-    manifest.write(disk, dir)?;
-    durable::create(disk, &segment_path(dir, next, Kind::Log))?;
-    let end = End {
-        generation: mark.last_generation,
-        ..End::empty(next)
-    };
-    Ok(durable::replace(disk, &mark_file(dir), &end.mark(disk))?)
 }
 
 /// Records that the closed log or copy in `dir` has reached `generation`, which none of its batches may show. Does

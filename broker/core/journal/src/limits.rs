@@ -19,13 +19,13 @@ pub const RETAINED_SEGMENT_BYTES_MIN: u64 = 1024 * 1024;
 /// such a position as valid.
 pub const RESTORE_SKIPS_GENERATIONS: u32 = 10_000;
 
-/// A restored cache continues at the Unix time in microseconds. No shard sustains a million writes a second, so that is
-/// above every version that it gave out, also after an earlier restore.
-pub const RESTORED_VERSIONS_PER_MS: u64 = 1_000;
+/// A restored log continues at the Unix time in microseconds. No shard sustains a million writes a second, so that is
+/// above every offset that it gave out, also after an earlier restore.
+pub const RESTORED_OFFSETS_PER_MS: u64 = 1_000;
 
-/// The highest version at which a restored cache continues. It leaves room below 2^53, up to which JavaScript's numbers
+/// The highest offset at which a restored log continues. It leaves room below 2^53, up to which JavaScript's numbers
 /// are exact. The clock reaches it in the year 2112.
-pub const RESTORED_VERSION_MAX: u64 = 1 << 52;
+pub const RESTORED_OFFSET_MAX: u64 = 1 << 52;
 
 /// The largest segment a Kafka index can address.
 pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;

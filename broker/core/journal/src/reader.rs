@@ -14,6 +14,7 @@ use crate::log::{Damage, DamageKind, Kind, SearchFailed, Segment, SharedLog};
 
 mod check;
 mod cursor;
+mod gaps;
 mod generations;
 
 use cursor::Cursor;

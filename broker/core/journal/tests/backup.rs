@@ -9,7 +9,7 @@ use crate::common::{batch, dir, expected, keyed, open, segments, small, values};
 use felix_journal::backup::{self, Copied, CopyRefused};
 use felix_journal::inspect::{Verdict, inspect};
 use felix_journal::{Disk, Log, RetentionPolicy, SimDisk};
-use felix_model::{Offset, TimeMs};
+use felix_model::{Generation, Offset, TimeMs};
 
 fn filled() -> (SimDisk, Log) {
     let disk = SimDisk::new(1);
@@ -137,7 +137,7 @@ fn a_restored_cache_keeps_its_records_and_continues_at_the_time_of_each_restore(
     for (name, now) in [("/first", NOW), ("/second", NOW.plus(1)), ("/third", NOW)] {
         backup::restore(&shared, &from, Path::new(name), Offset::MAX).unwrap();
         from = name.into();
-        backup::skip_versions(&disk, &from, now).unwrap();
+        backup::skip::cache(&disk, &from, now).unwrap();
         assert_eq!(inspect(&disk, &from).unwrap().verdict, Verdict::Clean);
     }
 
@@ -150,4 +150,32 @@ fn a_restored_cache_keeps_its_records_and_continues_at_the_time_of_each_restore(
     let records = keyed::read(&restored.reader(), "restored");
     let offsets = Vec::from_iter(records.into_keys());
     assert_eq!(offsets, Vec::from_iter((0..90).chain(next..next + 3)));
+}
+
+#[test]
+fn a_restored_stream_ends_in_a_gap_between_markers_and_does_not_count_as_compacted() {
+    const NOW: TimeMs = TimeMs(1_800_000_000_000);
+    let (disk, log) = filled();
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    let mut from = Path::new("/backup").to_owned();
+    backup::copy(&log.reader(), &disk, &from, Offset::MAX).unwrap();
+    for (name, now) in [("/first", NOW), ("/second", NOW.plus(1)), ("/third", NOW)] {
+        backup::restore(&shared, &from, Path::new(name), Offset::MAX).unwrap();
+        from = name.into();
+        backup::skip::stream(&disk, &from, now, batch(0, 1).as_ref().into()).unwrap();
+        assert_eq!(inspect(&disk, &from).unwrap().verdict, Verdict::Clean);
+    }
+
+    let (restored, recovered) = Log::open(shared, &from, small()).unwrap();
+    let log = restored.reader();
+    let [first, second] = [NOW, NOW.plus(1)].map(|now| Offset(now.0 * 1_000));
+    assert_eq!(
+        (recovered.end, log.cleaned_to()),
+        (second.plus(1), Offset::ZERO)
+    );
+    let gaps = [Offset(91)..first, first.plus(2)..second];
+    assert_eq!(log.gaps().unwrap(), gaps);
+    assert_eq!(log.offsets_in(Offset(80)..second).unwrap(), 13);
+    let lost_from = log.generation_end(Generation(1), Offset::ZERO..second);
+    assert_eq!(lost_from.unwrap(), Offset(90));
 }

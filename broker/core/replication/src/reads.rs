@@ -62,6 +62,10 @@ impl Reads {
 
 /// Reads batches as they were appended, and stops at the first that compaction has changed or removed.
 fn read_batches(log: &LogReader, range: Range<Offset>) -> Result<Loaded, ReadRefused> {
+    // Only a copy of the files gets a follower past a gap, so an empty one need not get the batches before it first.
+    if range.start == Offset::ZERO && log.may_have_gaps() {
+        return Ok(Loaded::Gone);
+    }
     let page = match log.read(range.start, APPEND_BYTES, range.end) {
         Err(ReadRefused::BelowStart { .. }) => return Ok(Loaded::Gone),
         page => page?,

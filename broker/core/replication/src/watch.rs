@@ -35,8 +35,8 @@ fn check_all(context: &Context) {
     }
 }
 
-/// Records which segment is the log's oldest, so that its loss can be detected. Does nothing before `cluster finalize`,
-/// because an earlier release would remove segments without updating the marker file.
+/// Records which segment is the log's oldest, so that its loss can be detected. Does nothing until the broker has
+/// joined its cluster.
 pub(crate) fn mark_first(context: &Context, log: &LogReader) {
     if context.promises.progress() > 0
         && let Err(error) = log.mark_first()

@@ -91,8 +91,9 @@ impl<'a> Expiries<'a> {
                 records: 0,
                 removed: 0,
             });
-            expiry.records += end.0.saturating_sub(start.0);
-            expiry.removed += kept.min(end).0.saturating_sub(start.0);
+            let count = |end| log.offsets_in(start..end).map_err(io::Error::other);
+            expiry.records += count(end)?;
+            expiry.removed += count(kept.min(end))?;
         }
         Ok(())
     }

@@ -48,9 +48,7 @@ pub use location::{
 };
 pub use manifest::{Kind, MANIFEST, Part, Source, Summary, TREE_MANIFEST};
 pub use read::Backup;
-pub use restore::{
-    BadShare, Layout, NODE_SCRATCH, Schedules, ShareOf, skip_cache_versions, write_plan,
-};
+pub use restore::{BadShare, Layout, NODE_SCRATCH, Schedules, ShareOf, skip_ahead, write_plan};
 pub use scratch::Scratch;
 pub use select::{Selection, ShardArchive};
 pub use write::{Checked, Writer};

@@ -11,6 +11,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use felix_engine::replica::StartRecord;
 use felix_journal::data_dir::RESTORED_SHARE;
 use felix_journal::{RealDisk, backup, durable};
 use felix_meta::backup::{HISTORY_LIST, RESTORE_PLAN, RestorePlan};
@@ -202,11 +203,11 @@ impl Backup {
             check_logs(part, unpacked.directory.path(), Some(&to)).await?;
             lists.extend(unpacked.lists);
         }
-        skip_cache_versions(&to)?;
         if let Some(store) = store {
             self.parts.begin(Phase::RestoringHistory);
             store.fill(&to, &lists).await?;
         }
+        skip_ahead(&to)?;
         // Shares fit together only if they were cut from the same backup in the same way.
         let url = store.map_or("", |store| store.url.as_str());
         let cut = format!("{} {} {url}", self.manifest.sha256, share.count);
@@ -294,13 +295,14 @@ async fn claim(store: Option<&NewStore<'_>>) -> Result<Option<(String, String)>,
     }
 }
 
-/// Makes the caches in a restored broker's directory continue above every version that they have given out.
+/// Makes the streams and caches in a restored broker's directory continue above every offset that they have given out.
 ///
 /// # Errors
 /// A file cannot be read or written.
-pub fn skip_cache_versions(broker: &Path) -> Result<(), Failure> {
-    let skipped = backup::skip_cache_versions(&RealDisk, broker, TimeMs(felix_process::unix_ms()));
-    Ok(skipped.map_err(io::Error::other)?)
+pub fn skip_ahead(broker: &Path) -> Result<(), Failure> {
+    let now = TimeMs(felix_process::unix_ms());
+    let marker = StartRecord::of_restore(now).map_err(io::Error::other)?;
+    Ok(backup::skip::all(&RealDisk, broker, now, &marker).map_err(io::Error::other)?)
 }
 
 /// Leaves a plan in a control plane's data directory.

@@ -563,7 +563,14 @@ impl Marks {
 
 /// The end of a range of a log, without its trailing control batches. Blocking.
 pub(crate) fn visible_end(reader: &LogReader, range: Range<Offset>) -> Offset {
-    end_without(reader, range, |header, _| header.is_control())
+    let below = |end| end_without(reader, range.start..end, |header, _| header.is_control());
+    let mut end = below(range.end);
+    for gap in reader.gaps().unwrap_or_default().iter().rev() {
+        if gap.start < end && end <= gap.end {
+            end = below(gap.start.max(range.start));
+        }
+    }
+    end
 }
 
 fn end_without(

@@ -232,6 +232,12 @@ impl Core {
         }
     }
 
+    /// How many of these offsets the log has skipped.
+    pub(super) fn skipped_in(&self, Range { start, end }: Range<u64>) -> u64 {
+        let overlap = |it: &Range<Offset>| it.end.0.min(end).saturating_sub(it.start.0.max(start));
+        self.skipped.iter().map(overlap).sum()
+    }
+
     /// Returns a fresh id.
     pub(super) fn name(&mut self) -> u64 {
         self.names += 1;

@@ -294,7 +294,9 @@ impl Group {
             // The offsets below `caught_up_to` that were never handed out hold only markers and aborted batches, so
             // they do not count as trimmed.
             let never = self.never_handed_out(below);
-            self.trimmed += never - self.never_handed_out(below.min(self.caught_up_to));
+            let caught_up_to = below.min(self.caught_up_to);
+            let empty = core.skipped_in(self.fold.next.max(caught_up_to)..below);
+            self.trimmed += (never - self.never_handed_out(caught_up_to)).saturating_sub(empty);
             self.skipped += never;
             self.commit(core, &Change::Skipped { below });
         } else {
@@ -377,9 +379,7 @@ impl Group {
         let ahead: u64 = self.fold.ahead.iter().map(|run| run.count).sum();
         let first_new = self.fold.next.max(core.moment.start.0);
         let end = core.moment.visible_end.0;
-        let skipped = core.skipped.iter();
-        let skipped = skipped.map(|it| it.end.0.min(end).saturating_sub(it.start.0.max(first_new)));
-        let never = end.saturating_sub(first_new + skipped.sum::<u64>());
+        let never = end.saturating_sub(first_new + core.skipped_in(first_new..end));
         Description {
             group: self.name.clone(),
             committed: self.fold.persisted.then(|| Offset(self.fold.position())),

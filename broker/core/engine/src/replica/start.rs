@@ -65,6 +65,15 @@ impl StartRecord {
         }
     }
 
+    /// The batch that marks where a restored log ended.
+    ///
+    /// # Errors
+    /// As for [`StartRecord::encode`].
+    pub fn of_restore(wall_clock: TimeMs) -> Result<BytesMut, BuildRefused> {
+        let generations = vec![Generation::ZERO];
+        Self { generations }.encode(MemberId(0), wall_clock, 1)
+    }
+
     /// Encodes the record as a batch that spans `offsets` offsets. The batch holds only this record, so the other
     /// offsets look as if compaction had removed their records.
     ///

@@ -14,7 +14,7 @@ use felix_model::{BatchHeader, Generation, Incarnation, Offset};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::message::{LogId, LogReset, ResetCause};
 
-use crate::logs::log::{Log, Marks};
+use crate::logs::log::{Log, Marks, visible_end};
 
 /// Picks a random incarnation for an in-memory shard, because its offsets start over whenever it is opened. The value
 /// is below 2^53, so that JavaScript can represent it exactly.
@@ -79,8 +79,25 @@ pub(crate) fn kept_since(
     Ok(kept.min(log.end()))
 }
 
-/// The offsets that hold no records: the log's leading start records, and the gaps after accepted losses. Blocking.
+/// The offsets that hold no records, in order: the log's leading start records, and the gaps after accepted losses and
+/// restores. Blocking.
 pub(in crate::logs) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
+    let mut skipped = Vec::new();
+    let mut end = log.end();
+    for gap in log.gaps().unwrap_or_default().into_iter().rev() {
+        if gap.end <= end {
+            skipped.extend(control_offsets(log, gap.end..end));
+            end = visible_end(log, log.start()..gap.end);
+            skipped.push(end..gap.end);
+        }
+    }
+    skipped.extend(control_offsets(log, log.start()..end));
+    skipped.sort_by_key(|offsets| offsets.start);
+    skipped
+}
+
+/// The start records at the beginning of `range`, and the batches in it that skip offsets after accepted losses.
+fn control_offsets(log: &LogReader, range: Range<Offset>) -> Vec<Range<Offset>> {
     let start_record_at = |offset| {
         let page = log.read(Offset(offset), 1, log.end()).ok()?;
         let batch = page.batches.first()?;
@@ -88,10 +105,10 @@ pub(in crate::logs) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
         StartRecord::parse(batch).filter(|_| header.offsets() == 1)?;
         (header.base().0 == offset).then(|| header.base()..header.next_offset())
     };
-    let leading = (log.start().0..log.end().0).map_while(start_record_at);
+    let leading = (range.start.0..range.end.0).map_while(start_record_at);
     // Each gap is a single batch that spans `step` offsets, so probing every `step` offsets hits each gap exactly once.
     let step = OFFSETS_SKIPPED as usize;
-    let probes = (log.start().0..log.end().0).skip(step - 1).step_by(step);
+    let probes = (range.start.0..range.end.0).skip(step - 1).step_by(step);
     let skip_at = |probe| {
         let page = log.read(Offset(probe), 1, log.end()).ok()?;
         let header = BatchHeader::parse(page.batches.first()?).ok()?;

@@ -6,10 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use felix_journal::backup::{skip_versions, tree};
+use felix_engine::replica::StartRecord;
+use felix_journal::backup::{skip, tree};
 use felix_journal::{data_dir, durable};
-use felix_meta::ResourceId;
 use felix_meta::backup::ShardUpload;
+use felix_meta::{ResourceId, SAFE_DEFAULTS};
 use felix_model::{Incarnation, ShardIndex};
 use felix_process::http::Upload;
 use felix_wire::error::Failure;
@@ -72,8 +73,16 @@ fn install(
     if let Some(start) = wanted.start {
         log_start::store(disk, &log, start, &[])?;
     }
-    if matches!(wanted.resource, ResourceId::Cache(_)) {
-        skip_versions(disk, &log, crate::clock::now())?;
+    let now = crate::clock::now();
+    let catalogue = shared.names.catalogue();
+    match wanted.resource {
+        ResourceId::Cache(_) => skip::cache(disk, &log, now)?,
+        // The last release would count the gap as a group's backlog.
+        ResourceId::Stream(_) if catalogue.cluster().awaits_finalize(SAFE_DEFAULTS) => {}
+        ResourceId::Stream(_) => {
+            let marker = StartRecord::of_restore(now).map_err(unavailable)?;
+            skip::stream(disk, &log, now, marker)?;
+        }
     }
     let resource = target.parent().unwrap_or(&target);
     store.journal.claim_spelling(&target)?;

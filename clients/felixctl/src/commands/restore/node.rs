@@ -185,7 +185,7 @@ async fn restore_into(
         None => {}
     }
     if !restore.dry_run {
-        felix_backup::skip_cache_versions(&scratch.join(BROKER))?;
+        felix_backup::skip_ahead(&scratch.join(BROKER))?;
         // Even an empty plan tells the control plane that it was restored.
         felix_backup::write_plan(&scratch.join(CONTROLPLANE), &plan.unwrap_or_default())?;
         move_into_place(scratch, &restore.data_dir)?;
