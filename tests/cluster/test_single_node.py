@@ -129,7 +129,8 @@ def test_keep_leaves_the_backups_of_another_single_node(tmp_path):
     assert len(list(shared.glob("felix-*"))) == 2
 
 
-def test_a_backup_fails_rather_than_fill_the_disk(small_single, backup):
-    small_single.publish("orders", disks.records(disks.DISK_MIB * 50))
-    failed = small_single.attempt("backup", backup)
-    assert failed.returncode != 0 and "would fill the broker's disk" in failed.stderr
+def test_a_stream_that_takes_half_the_disk_is_backed_up(small_single, backup):
+    values = disks.records(disks.DISK_MIB * 55)
+    small_single.publish("orders", values)
+    small_single.run("backup", backup)
+    assert small_single.json("backup", "verify", backup)["bytes"] > sum(map(len, values))

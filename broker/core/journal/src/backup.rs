@@ -78,17 +78,36 @@ pub fn copy(
     dir: &Path,
     until: Offset,
 ) -> Result<Copied, CopyRefused> {
-    copy_current(reader, disk, dir, || Ok(until))
+    copy_with(reader, disk, dir, Closed::Copy, || Ok(until))
 }
 
-/// Like [`copy`], but calls `flush` before each attempt and copies up to the offset that `flush` returns. Blocking.
+/// Like [`copy`], for a copy that is only read and then removed. It takes little space, because closed segments are
+/// hard links where the file system allows. Blocking.
 ///
-/// A fixed end offset is unsafe for a compacted log. Compaction could drop a record because a newer one with the same
-/// key lies beyond that offset, and the copy would then hold neither record.
+/// Calls `flush` before each attempt and copies up to the offset that it returns. A fixed end offset is unsafe while a
+/// log is compacted. Compaction could drop a record because a newer one with the same key lies beyond that offset, and
+/// the copy would then hold neither record.
 pub fn copy_current(
     reader: &LogReader,
     disk: &dyn Disk,
     dir: &Path,
+    flush: impl FnMut() -> Result<Offset, SyncFailed>,
+) -> Result<Copied, CopyRefused> {
+    copy_with(reader, disk, dir, Closed::Link, flush)
+}
+
+/// How a copy gets the segments before its last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Closed {
+    Copy,
+    Link,
+}
+
+fn copy_with(
+    reader: &LogReader,
+    disk: &dyn Disk,
+    dir: &Path,
+    closed: Closed,
     mut flush: impl FnMut() -> Result<Offset, SyncFailed>,
 ) -> Result<Copied, CopyRefused> {
     create_empty_dir(disk, dir)?;
@@ -105,7 +124,7 @@ pub fn copy_current(
             continue;
         }
         segments.retain(|segment| segment.base <= until);
-        match copy_segments(shared, &segments, disk, dir, until, cleaned_to) {
+        match copy_segments(shared, &segments, disk, dir, closed, until, cleaned_to) {
             Err(Failed::Gone) => durable::remove_contents(disk, dir)?,
             Err(Failed::Because(refused)) => return Err(refused),
             Ok(copied) => return Ok(copied),
@@ -221,6 +240,7 @@ fn copy_segments(
     segments: &[Arc<Segment>],
     disk: &dyn Disk,
     dir: &Path,
+    closed: Closed,
     until: u64,
     cleaned_to: u64,
 ) -> Result<Copied, Failed> {
@@ -235,15 +255,14 @@ fn copy_segments(
     };
     let mut place = None;
     let mut manifest = Manifest::default();
-    for segment in segments {
+    for (number, segment) in (1..).zip(segments) {
         let file = held.next().map_or_else(|| segment.file(shared), Ok)?;
         let end = boundary(shared, segment, file.as_ref(), until)?;
-        copy_bytes(
-            file.as_ref(),
-            disk,
-            &segment_path(dir, segment.base, Kind::Log),
-            0..end.bytes,
-        )?;
+        let to = segment_path(dir, segment.base, Kind::Log);
+        let may_link = closed == Closed::Link && number < segments.len();
+        if !(may_link && link(file.as_ref(), &segment.path(shared), disk, &to, end.bytes)?) {
+            copy_bytes(file.as_ref(), disk, &to, 0..end.bytes)?;
+        }
         if let Some(sparse) = segment.sparse {
             manifest.put(entry_of(segment.base, sparse, &end));
         }
@@ -268,6 +287,25 @@ fn copy_segments(
     }
     disk.sync_dir(dir).doing("sync", dir)?;
     Ok(copied)
+}
+
+/// Links the open `file` at `from` to `to`, if it has exactly `bytes`. Returns whether it did.
+fn link(
+    file: &dyn DiskFile,
+    from: &Path,
+    disk: &dyn Disk,
+    to: &Path,
+    bytes: u64,
+) -> Result<bool, DiskError> {
+    if file.byte_len().doing("measure", from)? != bytes || disk.link(from, to).is_err() {
+        return Ok(false);
+    }
+    // Compaction may have put another file at that path.
+    if file.was_changed(bytes, Some(to)) {
+        durable::unlink(disk, to)?;
+        return Ok(false);
+    }
+    Ok(true)
 }
 
 /// Builds the compaction manifest's entry for a compacted segment that is copied only up to `end`.

@@ -41,6 +41,14 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Any I/O error. The old name then remains.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Gives a file a second name.
+    ///
+    /// # Errors
+    /// Any I/O error. Not every file system has hard links.
+    fn link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Removes a file's name. Open handles keep working.
     ///
     /// # Errors

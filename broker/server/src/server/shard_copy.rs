@@ -208,12 +208,6 @@ impl Job {
     }
 
     fn copy_data<S: Spec>(&self, spec: &S, log: &Log) -> Result<Copied, CopyFailed> {
-        let bytes = log.reader().bytes();
-        if log.space.would_fill(bytes) {
-            return Err(failed(format!(
-                "a copy of the shard needs {bytes} bytes, and would fill the broker's disk; free space or grow the disk"
-            )));
-        }
         let to = spec.directory(&self.to, self.shard);
         let copied = match &self.noted {
             None => self.copy_current(log, &to)?,
@@ -246,7 +240,7 @@ impl Job {
     ) -> Result<Copied, CopyFailed> {
         let reader = log.reader();
         let flushed = log.flush().map_err(failed)?;
-        let copied = backup::copy(&reader, self.store.disk.as_ref(), to, until.end);
+        let copied = backup::copy_current(&reader, self.store.disk.as_ref(), to, || Ok(until.end));
         // If another broker led the shard since its end was recorded, that broker may have
         // compacted the log despite the backup.
         let is_same_or_next = match log.role() {

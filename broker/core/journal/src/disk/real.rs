@@ -64,6 +64,10 @@ impl Disk for RealDisk {
         fs::rename(from, to)
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(from, to)
+    }
+
     #[expect(
         clippy::disallowed_methods,
         reason = "the durable helpers are built on this call"

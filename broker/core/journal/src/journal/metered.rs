@@ -84,6 +84,10 @@ impl Disk for MeteredDisk {
         Ok(self.meter(path, self.change(path, || self.inner.create(path))?))
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.inner.link(from, to)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.change(to, || self.inner.rename(from, to))
     }

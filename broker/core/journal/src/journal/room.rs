@@ -132,12 +132,6 @@ impl DiskSpace {
         self.fits_records(bytes, 4)
     }
 
-    /// Whether writing another `bytes` would make a disk full that is not full yet.
-    #[must_use]
-    pub fn would_fill(&self, bytes: u64) -> bool {
-        !self.is_full() && self.free() < self.reserve().saturating_add(bytes)
-    }
-
     /// Whether even the reserved space is nearly used up. The rest should then be kept for consumer groups' positions
     /// and for writes that free space.
     #[must_use]

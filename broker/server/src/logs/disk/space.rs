@@ -89,11 +89,6 @@ impl SpaceGate {
         self.room.is_low() || self.is_any_full() || self.of_peers().iter().any(|it| it.is_low)
     }
 
-    /// Whether another `bytes` would make this broker's disk full.
-    pub(crate) fn would_fill(&self, bytes: u64) -> bool {
-        self.room.would_fill(bytes)
-    }
-
     /// The free bytes of this broker's disk.
     pub(crate) fn free(&self) -> u64 {
         self.room.free()
