@@ -192,7 +192,7 @@ fn read_refreshes(reader: &mut LedgerReader) -> Result<RefreshChange, felix_back
 /// Copies the configured ledger of kind `from` into that of kind `to`, which must be empty. Blocking.
 ///
 /// # Errors
-/// [`TransferFailed`]. The source ledger never changes.
+/// [`TransferFailed`]. The source keeps its records.
 pub fn migrate(
     config: &Config,
     from: StorageBackend,
