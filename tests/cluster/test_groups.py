@@ -147,3 +147,58 @@ def test_a_listing_shows_the_shards_that_answer_and_names_the_others(cluster):
     assert listing("transaction", "ls", "--stream", stream) == (UNAVAILABLE, [])
     streams = cluster.attempt("stream", "ls", "-o", "wide", *cluster.via(leaders[served[0]]), timeout="3s")
     assert stream in streams.stdout and f"size of stream {stream} are missing" in streams.stderr, streams
+
+
+def lose_first_shard(cluster, name, kind="stream"):
+    """Kills the leader of shard 0. Returns the shards that are left, and the options to reach one of their leaders."""
+    leaders = [it["leader"] for it in cluster.assignments(name, kind)]
+    cluster.kill(leaders[0])
+    served = [shard for shard, leader in enumerate(leaders) if leader != leaders[0]]
+    return served, cluster.via(leaders[served[0]])
+
+
+def partial_list(cluster, owner, *command):
+    """The rows of a listing that lacks shard 0 of `owner`."""
+    done = cluster.attempt(*command, "--json", timeout="3s")
+    assert done.returncode == UNAVAILABLE and f"shard 0 of {owner} is missing" in done.stderr, done
+    assert "--after" not in done.stderr
+    return json.loads(done.stdout)["items"]
+
+
+def test_jobs_schedules_and_members_are_listed_while_a_shard_is_down(cluster):
+    stream = cluster.create_stream(shards=3, replication_factor=1)
+    for shard in range(3):
+        add(cluster, stream, "done", "running", shard=shard)
+        claim = "group", "poll", stream, "g", "--shard", shard, "--max", 1
+        cluster.run(*claim, "--ack")
+        cluster.run(*claim, "--visibility", "1h")
+    later = [cluster.json("pub", stream, "later", "--key", key, "--in", "1h")["items"][0] for key in range(12)]
+    assert members(cluster, stream) == []
+    served, via = lose_first_shard(cluster, stream)
+
+    def listing(*command):
+        return partial_list(cluster, f"stream {stream}", *command, *via)
+
+    running = "group", "jobs", "running", stream, "g"
+    assert [it["shard"] for it in listing(*running)] == served
+    assert [it["shard"] for it in listing(*running, "--limit", 1)] == served[:1]
+    assert sum(it["done"] for it in listing("group", "jobs", "counts", stream, "g")) == len(served)
+    assert {it["id"] for it in listing("schedule", "ls", stream)} == {it["id"] for it in later if it["shard"] in served}
+    ask = "group", "members", stream, "g", *via
+    until(lambda: cluster.attempt(*ask, timeout="3s").returncode == 0, "the members")
+
+
+@pytest.mark.parametrize(("kind", "write", "ls"), [("cache", "put", "ls-keys"), ("counter", "add", "ls")])
+def test_keys_are_listed_in_order_while_a_shard_is_down(cluster, kind, write, ls):
+    cache = cluster.create_cache(shards=3, replication_factor=1)
+    keys = [f"key-{number:02}" for number in range(20)]
+    for key in keys:
+        cluster.run(kind, write, cache, key, 1)
+    _, via = lose_first_shard(cluster, cache, "cache")
+
+    def listing(*options):
+        return [it["key"] for it in partial_list(cluster, f"cache {cache}", kind, ls, cache, *options, *via)]
+
+    found = listing()
+    assert found == sorted(found) and set(found) < set(keys) and len(found) > 2
+    assert listing("--after", found[0], "--limit", 2) == found[1:3]

@@ -3,7 +3,7 @@
 use felix_client::{Added, Counter};
 
 use super::App;
-use super::cache::keys::{list, open, report_removal};
+use super::cache::keys::{Open, list, open, report_removal};
 use crate::cli::{CounterCommand, KeyRange};
 use crate::exit::Failure;
 use crate::output::{Columns as _, Listing, row};
@@ -15,11 +15,16 @@ pub(super) async fn run(app: &App, command: &CounterCommand) -> Result<(), Failu
     | CounterCommand::Ls(KeyRange { cache, .. })) = command;
     let open = open(app, cache).await?;
     let counter = open.client.counter(cache)?;
-    let result = run_on(app, &counter, command).await;
+    let result = run_on(app, &open, &counter, command).await;
     open.done(app, result).await
 }
 
-async fn run_on(app: &App, counter: &Counter, command: &CounterCommand) -> Result<(), Failure> {
+async fn run_on(
+    app: &App,
+    open: &Open,
+    counter: &Counter,
+    command: &CounterCommand,
+) -> Result<(), Failure> {
     match command {
         CounterCommand::Get { key, .. } => print_sum(app, key, counter.get(key).await?, false),
         CounterCommand::Add {
@@ -64,12 +69,12 @@ async fn run_on(app: &App, counter: &Counter, command: &CounterCommand) -> Resul
         CounterCommand::Ls(range) => {
             row! { struct Row { key: String, value: i64 } }
             let listing = Listing::new(app.output, "felixctl.counters/1", Row::FIELDS);
-            list(app, listing, range, |options| async move {
-                let page = counter.list(options).await?;
+            list(app, open, listing, range, |shard, options| async move {
+                let page = counter.list_on(shard, options).await?;
                 let rows = page
                     .counters
                     .into_iter()
-                    .map(|(key, value)| Row { key, value });
+                    .map(|(key, value)| (key.clone(), Row { key, value }));
                 Ok((rows.collect(), page.next))
             })
             .await

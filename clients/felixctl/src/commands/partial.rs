@@ -8,6 +8,11 @@ use crate::output::Output;
 /// An unavailable shard takes the whole timeout to fail, so many shards must be asked together.
 const AT_ONCE: usize = 64;
 
+/// Whether a read may have failed because a shard is down.
+pub(super) fn is_outage(failure: &Failure) -> bool {
+    matches!(failure.exit, Exit::Unavailable | Exit::OutcomeUnknown)
+}
+
 /// The rows of the shards that answered, and the failures of the others.
 pub(super) struct Partial<T> {
     pub(super) rows: Vec<T>,
@@ -21,20 +26,27 @@ impl<T> Partial<T> {
         shards: Vec<(&'a str, u32)>,
         ask: impl Fn(&'a str, u32) -> F,
     ) -> Result<Self, Failure> {
+        Self::gather_from("stream", shards, ask).await
+    }
+
+    /// `kind` says whether the names in `shards` are those of streams or of caches.
+    async fn gather_from<'a, F: Future<Output = Result<Vec<T>, Failure>>>(
+        kind: &str,
+        shards: Vec<(&'a str, u32)>,
+        ask: impl Fn(&'a str, u32) -> F,
+    ) -> Result<Self, Failure> {
         let asked: Vec<F> = shards
             .iter()
-            .map(|&(stream, shard)| ask(stream, shard))
+            .map(|&(name, shard)| ask(name, shard))
             .collect();
         let answers: Vec<_> = stream::iter(asked).buffered(AT_ONCE).collect().await;
         let mut rows = Vec::new();
         let mut missing = Vec::new();
-        for (&(stream, shard), answer) in shards.iter().zip(answers) {
+        for (&(name, shard), answer) in shards.iter().zip(answers) {
             match answer {
                 Ok(found) => rows.extend(found),
-                Err(failure)
-                    if matches!(failure.exit, Exit::Unavailable | Exit::OutcomeUnknown) =>
-                {
-                    missing.push((format!("shard {shard} of stream {stream}"), failure));
+                Err(failure) if is_outage(&failure) => {
+                    missing.push((format!("shard {shard} of {kind} {name}"), failure));
                 }
                 Err(failure) => return Err(failure),
             }
@@ -55,6 +67,16 @@ impl<T> Partial<T> {
     ) -> Result<Self, Failure> {
         let shards = (0..count).map(|shard| (stream, shard)).collect();
         Self::gather(shards, |_, shard| ask(shard)).await
+    }
+
+    /// Like [`Self::of_stream`], for a cache.
+    pub(super) async fn of_cache<F: Future<Output = Result<Vec<T>, Failure>>>(
+        cache: &str,
+        count: u32,
+        ask: impl Fn(u32) -> F,
+    ) -> Result<Self, Failure> {
+        let shards = (0..count).map(|shard| (cache, shard)).collect();
+        Self::gather_from("cache", shards, |_, shard| ask(shard)).await
     }
 
     /// Names each missing shard in a warning, and then fails, because a script would take a part for the whole.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use felix_client::{CallFailed, Record, Recurrence, Schedule, ScheduledRecord, Waiting};
+use felix_client::{CallFailed, Client, Record, Recurrence, Schedule, ScheduledRecord, Waiting};
 use felix_engine::groups::{Cron, limits};
 use felix_model::TimeMs;
 use futures_util::future::try_join_all;
@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::App;
 use super::connect::connect;
+use super::partial::{Partial, is_outage};
 use super::sub::reading::existing;
 use crate::cli::{Pub, ScheduleCommand};
 use crate::confirm;
@@ -169,6 +170,19 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
         }
     };
     let done = existing(app, &settings, stream, attempt).await;
+    // Only a broker can read a cursor, so a list with `--after` cannot be continued shard by shard.
+    if let ScheduleCommand::Ls {
+        limit, after: None, ..
+    } = command
+        && let Err(failure) = &done
+        && is_outage(failure)
+    {
+        let listed = Box::pin(list_by_shard(app, &client, stream, *limit)).await;
+        client.close().await;
+        listed?;
+        // Even if every shard has answered by now, the rows lack `added_by`.
+        return Err(failure.clone());
+    }
     client.close().await;
     let changes_every_shard = matches!(
         command,
@@ -235,6 +249,29 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
             Err(Failure::new(Exit::NotFound, message).with_code("not_scheduled"))
         }
     }
+}
+
+/// Lists the shards that answer. It prints no cursor, because the next page would skip a missing shard.
+async fn list_by_shard(
+    app: &App,
+    client: &Client,
+    stream: &str,
+    limit: usize,
+) -> Result<(), Failure> {
+    let schedule = &client.schedule(stream)?;
+    let count = client.stream_shards(stream).await?.shards;
+    let most = limit.saturating_add(1);
+    let ask = |shard| async move { schedule.list_on(shard, most).await.map_err(Failure::from) };
+    let mut found = Partial::of_stream(stream, count, ask).await?;
+    let has_more = found.rows.len() > limit;
+    found.rows.truncate(limit);
+    list(app, &found.rows, None)?;
+    if has_more {
+        app.output.warn_of_more(limit as u64);
+    }
+    app.output
+        .warn("added_by is left empty, because it needs every shard to answer");
+    found.check(app.output)
 }
 
 /// Cancels every record that a principal added, and returns their number.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use felix_wire::extension::requests::JobCount;
+use felix_wire::extension::requests::{JobCount, JobsCounted};
 
 use super::Group;
 use crate::error::CallFailed;
@@ -40,36 +40,45 @@ pub struct DayOfJobs {
 impl Group {
     /// How many jobs finished and failed in the last day, on all shards together.
     pub async fn job_counts(&self) -> Result<DayOfJobs, CallFailed> {
-        let count = |shard| {
-            let group = self.name.clone();
-            self.ask(JobCount { shard, group })
-        };
-        let first = count(0).await?;
-        let period_ms = first.period_ms.max(PERIOD_MS_MIN);
-        let mut newest_ms = first.now_ms;
-        let mut shards = vec![first.periods];
+        let first = self.count_jobs(0).await?;
+        let mut others = Vec::new();
         for shard in 1..first.shards {
-            let counted = count(shard).await?;
-            newest_ms = newest_ms.max(counted.now_ms);
-            shards.push(counted.periods);
+            others.push(self.count_jobs(shard).await?);
         }
-        let newest = newest_ms / period_ms;
-        let oldest = newest.saturating_sub((DAY_MS / period_ms).saturating_sub(1));
-        let empty = |period| JobCounts {
-            start_ms: period * period_ms,
-            ..JobCounts::default()
-        };
-        let mut day: BTreeMap<_, _> = (oldest..=newest).map(|it| (it, empty(it))).collect();
-        for counts in shards.iter().flat_map(|periods| periods.iter()) {
-            if let Some(sum) = day.get_mut(&(counts.start_ms / period_ms)) {
-                sum.done = sum.done.saturating_add(counts.done);
-                sum.retried = sum.retried.saturating_add(counts.retried);
-                sum.dead = sum.dead.saturating_add(counts.dead);
-            }
+        Ok(sum_up(&first, &others))
+    }
+
+    /// Like [`Self::job_counts`], for one shard. This works while other shards are down.
+    pub async fn job_counts_on(&self, shard: u32) -> Result<DayOfJobs, CallFailed> {
+        Ok(sum_up(&self.count_jobs(shard).await?, &[]))
+    }
+
+    async fn count_jobs(&self, shard: u32) -> Result<JobsCounted, CallFailed> {
+        let group = self.name.clone();
+        self.ask(JobCount { shard, group }).await
+    }
+}
+
+fn sum_up(first: &JobsCounted, others: &[JobsCounted]) -> DayOfJobs {
+    let period_ms = first.period_ms.max(PERIOD_MS_MIN);
+    let clocks = others.iter().map(|shard| shard.now_ms);
+    let newest = clocks.fold(first.now_ms, u64::max) / period_ms;
+    let oldest = newest.saturating_sub((DAY_MS / period_ms).saturating_sub(1));
+    let empty = |period| JobCounts {
+        start_ms: period * period_ms,
+        ..JobCounts::default()
+    };
+    let mut day: BTreeMap<_, _> = (oldest..=newest).map(|it| (it, empty(it))).collect();
+    let shards = std::iter::once(first).chain(others);
+    for counts in shards.flat_map(|shard| shard.periods.iter()) {
+        if let Some(sum) = day.get_mut(&(counts.start_ms / period_ms)) {
+            sum.done = sum.done.saturating_add(counts.done);
+            sum.retried = sum.retried.saturating_add(counts.retried);
+            sum.dead = sum.dead.saturating_add(counts.dead);
         }
-        Ok(DayOfJobs {
-            period: Duration::from_millis(period_ms),
-            periods: day.into_values().collect(),
-        })
+    }
+    DayOfJobs {
+        period: Duration::from_millis(period_ms),
+        periods: day.into_values().collect(),
     }
 }

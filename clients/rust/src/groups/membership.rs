@@ -30,12 +30,18 @@ pub struct GroupMember {
 impl Group {
     /// The group's members, ordered by name.
     pub async fn members(&self) -> Result<Vec<GroupMember>, CallFailed> {
+        self.members_via(0).await
+    }
+
+    /// Like [`Self::members`], but asks `shard` instead of shard 0 whether the group is shared. The list is complete,
+    /// even while the stream's other shards are down.
+    pub async fn members_via(&self, shard: u32) -> Result<Vec<GroupMember>, CallFailed> {
         let listed = self
             .ask(MemberList {
                 group: self.name.clone(),
             })
             .await?;
-        let stored = self.shard_settings(0).await?;
+        let stored = self.shard_settings(shard).await?;
         let shared = stored.settings.is_some_and(|settings| settings.shared);
         let members = listed.members.iter().map(|member| GroupMember {
             name: member.member.to_string(),

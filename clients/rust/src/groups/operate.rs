@@ -1,6 +1,7 @@
 //! Pauses groups, and lists, inspects, retries and cancels their jobs.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use felix_wire::extension::requests::{
@@ -126,9 +127,32 @@ impl Group {
         after: Option<JobAddress>,
         most: usize,
     ) -> Result<JobPage, CallFailed> {
+        let first = after.map_or(0, |after| after.shard);
+        let after = after.map(|after| after.offset);
+        self.jobs_within(first..=u32::MAX, state, after, most).await
+    }
+
+    /// Like [`Self::jobs`], for the jobs of one shard after the offset `after`. This works while other shards are down.
+    pub async fn jobs_on(
+        &self,
+        shard: u32,
+        state: JobState,
+        after: Option<u64>,
+        most: usize,
+    ) -> Result<JobPage, CallFailed> {
+        self.jobs_within(shard..=shard, state, after, most).await
+    }
+
+    /// `after` is an offset in the first of `shards`.
+    async fn jobs_within(
+        &self,
+        shards: RangeInclusive<u32>,
+        state: JobState,
+        mut after: Option<u64>,
+        most: usize,
+    ) -> Result<JobPage, CallFailed> {
         let most = most.max(1);
-        let mut shard = after.map_or(0, |after| after.shard);
-        let mut after = after.map(|after| after.offset);
+        let (mut shard, last) = shards.into_inner();
         let mut jobs: Vec<JobStatus> = Vec::new();
         // One job more than the page holds shows that another page follows.
         while jobs.len() <= most {
@@ -145,7 +169,7 @@ impl Group {
             jobs.extend(listed.jobs.iter().map(|job| status(shard, job)));
             if listed.more && jobs.len() > before {
                 after = jobs.last().map(|job| job.address.offset);
-            } else if shard.saturating_add(1) < listed.shards {
+            } else if shard < last && shard + 1 < listed.shards {
                 shard += 1;
                 after = None;
             } else {

@@ -75,7 +75,7 @@ pub struct ListOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CachePage {
-    /// The entries of all shards, in ascending key order.
+    /// The entries, in ascending key order.
     pub entries: Vec<KeyEntry>,
     /// The value to pass as [`ListOptions::after`] for the next page; `None` on the last page.
     pub next: Option<String>,
@@ -223,12 +223,21 @@ impl Cache {
 
     /// One page of live entries in the order of their keys. Needs a broker with the `requests` extension.
     pub async fn list(&self, options: ListOptions) -> Result<CachePage, CacheFailed> {
+        self.list_on(None, options).await
+    }
+
+    /// Like [`Self::list`], but if `shard` is given, lists only that shard. This works while other shards are down.
+    pub async fn list_on(
+        &self,
+        shard: Option<u32>,
+        options: ListOptions,
+    ) -> Result<CachePage, CacheFailed> {
         let request = CacheList {
             prefix: options.prefix.into(),
             limit: options.limit,
             after: options.after.map(Text::from),
             want_values: options.values,
-            shard: None,
+            shard,
         };
         let listed = self.ask(request, Repeat::Always).await?;
         let entries: Vec<KeyEntry> = listed
@@ -242,6 +251,11 @@ impl Cache {
         let last = entries.last().filter(|_| listed.more);
         let next = last.map(|last| last.key.clone());
         Ok(CachePage { entries, next })
+    }
+
+    /// The number of shards in the cache.
+    pub async fn shards(&self) -> Result<u32, CacheFailed> {
+        Ok(super::watch::shards(self).await?)
     }
 
     /// Watches one key.

@@ -30,7 +30,7 @@ pub struct Added {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CounterPage {
-    /// Keys and sums of all shards, ascending by key.
+    /// Keys and sums, ascending by key.
     pub counters: Vec<(String, i64)>,
     /// The value to pass as [`ListOptions::after`] for the next page; `None` on the last page.
     pub next: Option<String>,
@@ -147,11 +147,20 @@ impl Counter {
     /// Lists one page of counters in key order. It always includes the sums, ignoring [`ListOptions::values`]. Needs a
     /// broker with the `requests` extension.
     pub async fn list(&self, options: ListOptions) -> Result<CounterPage, CacheFailed> {
+        self.list_on(None, options).await
+    }
+
+    /// Like [`Self::list`], but if `shard` is given, lists only that shard. This works while other shards are down.
+    pub async fn list_on(
+        &self,
+        shard: Option<u32>,
+        options: ListOptions,
+    ) -> Result<CounterPage, CacheFailed> {
         let request = CounterList {
             prefix: options.prefix.into(),
             limit: options.limit,
             after: options.after.map(Text::from),
-            shard: None,
+            shard,
         };
         let listed = self.0.ask(request, Repeat::Always).await?;
         let counters = listed.counters.iter();

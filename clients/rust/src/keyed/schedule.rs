@@ -8,8 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use felix_model::Recurrence;
 use felix_wire::extension::requests::{
-    Asks, Header, List, RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel, ScheduleFound,
-    ScheduleGet, ScheduleList, ScheduleOwnerList, ScheduleRun, Scheduled, Text,
+    self as wire, Asks, Header, List, RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel,
+    ScheduleFound, ScheduleGet, ScheduleList, ScheduleOwnerList, ScheduleRun, Scheduled, Text,
 };
 use felix_wire::publish::Names;
 use felix_wire::{Code, Failure};
@@ -104,7 +104,7 @@ pub struct Waiting {
     pub value: Option<Bytes>,
     /// The recurrence, if the record recurs. `due_ms` is then its next run.
     pub recurrence: Option<Recurrence>,
-    /// The principal that added it. `None` if an older release did.
+    /// The principal that added it. `None` if an older release did, and in [`Schedule::list_on`].
     pub added_by: Option<String>,
 }
 
@@ -112,7 +112,7 @@ impl Waiting {
     /// Whether the schedule's runs are skipped, because the principal that added it may no longer publish to the stream.
     #[must_use]
     pub fn is_suspended(&self) -> bool {
-        let name = felix_wire::extension::requests::Waiting::SUSPENDED_HEADER;
+        let name = wire::Waiting::SUSPENDED_HEADER;
         self.headers.iter().any(|(key, _)| key == name)
     }
 }
@@ -343,14 +343,8 @@ impl Schedule {
             let listed = self.ask(request, Repeat::Always).await?;
             let mut owners = listed.owners.iter().map(|owner| owner.to_string());
             records.extend(listed.records.iter().take(left).map(|record| Waiting {
-                id: record.id.to_string(),
-                shard: record.shard,
-                due_ms: record.due_ms,
-                key: record.key,
-                headers: headers(&record.headers),
-                value: record.value,
-                recurrence: None,
                 added_by: owners.next().filter(|owner| !owner.is_empty()),
+                ..waiting(record)
             }));
             cursor = listed.cursor;
             if cursor.is_none() {
@@ -363,6 +357,32 @@ impl Schedule {
         let hex = |cursor: Bytes| cursor.iter().map(|byte| format!("{byte:02x}")).collect();
         let next = cursor.map(hex);
         Ok(SchedulePage { records, next })
+    }
+
+    /// Lists up to `most` scheduled records of one shard, soonest first. This works while other shards are down, but
+    /// the broker does not send [`Waiting::added_by`].
+    pub async fn list_on(&self, shard: u32, most: usize) -> Result<Vec<Waiting>, CallFailed> {
+        let mut records = Vec::new();
+        let mut cursor = None;
+        while records.len() < most {
+            let left = most - records.len();
+            let request = ScheduleList {
+                limit: u32::try_from(left).unwrap_or(u32::MAX),
+                shard: Some(shard),
+                cursor,
+                want_values: true,
+            };
+            let listed = self.ask(request, Repeat::Always).await?;
+            records.extend(listed.records.iter().take(left).map(waiting));
+            cursor = listed.cursor;
+            if cursor.is_none() {
+                break;
+            }
+        }
+        if !records.is_empty() {
+            self.add_recurrences(&mut records).await?;
+        }
+        Ok(records)
     }
 
     /// Fills in the `recurrence` field of `records`, which must all belong to the same shard.
@@ -396,6 +416,19 @@ impl From<Scheduled> for ScheduledRecord {
             due_ms: scheduled.due_ms,
             repeated: scheduled.repeated,
         }
+    }
+}
+
+fn waiting(record: wire::Waiting) -> Waiting {
+    Waiting {
+        id: record.id.to_string(),
+        shard: record.shard,
+        due_ms: record.due_ms,
+        key: record.key,
+        headers: headers(&record.headers),
+        value: record.value,
+        recurrence: None,
+        added_by: None,
     }
 }
 

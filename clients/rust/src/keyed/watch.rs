@@ -223,7 +223,7 @@ impl Watch {
 }
 
 /// How many shards a cache has.
-async fn shards(cache: &Cache) -> Result<u32, CallFailed> {
+pub(super) async fn shards(cache: &Cache) -> Result<u32, CallFailed> {
     let request_id = next_request_id();
     let request = CacheShards {
         tenant_id: cache.names.tenant().to_owned(),

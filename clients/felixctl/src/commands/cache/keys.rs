@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::cli::{CacheKeys, CachePut, CacheWatch, KeyRange, ValueSource};
 use crate::commands::App;
 use crate::commands::connect::{connect, failure, is_unknown_name};
+use crate::commands::partial::{Partial, is_outage};
 use crate::exit::{Exit, Failure};
 use crate::output::{Columns as _, Listing, Report, Shape, escape, escape_line, json_text, row};
 use crate::parse::show_time;
@@ -224,30 +225,43 @@ pub(in crate::commands) async fn keys(app: &App, args: &CacheKeys) -> Result<(),
     let cache = &open.cache;
     let values = args.values;
     let listing = Listing::new(app.output, "felixctl.cache.keys/1", &fields);
-    let listed = list(app, listing, &args.range, |options| async move {
-        let page = cache.list(ListOptions { values, ..options }).await?;
-        let rows = page
-            .entries
-            .iter()
-            .map(|listed| entry_row(&listed.key, &listed.entry));
-        Ok((rows.collect(), page.next))
-    })
+    let listed = list(
+        app,
+        &open,
+        listing,
+        &args.range,
+        |shard, options| async move {
+            let page = cache
+                .list_on(shard, ListOptions { values, ..options })
+                .await?;
+            let rows = page
+                .entries
+                .iter()
+                .map(|listed| (listed.key.clone(), entry_row(&listed.key, &listed.entry)));
+            Ok((rows.collect(), page.next))
+        },
+    )
     .await;
     open.done(app, listed).await
 }
 
-/// Prints a range of keys. `page` fetches one page, and returns its rows and the key after which the next page starts.
+/// Rows with their keys, and the key after which the next page starts.
+pub(in crate::commands) type KeyPage<T> = (Vec<(String, T)>, Option<String>);
+
+/// Prints a range of keys. `page` fetches one page of a shard, or of all shards for `None`.
 pub(in crate::commands) async fn list<T: Serialize, F>(
     app: &App,
+    open: &Open,
     mut listing: Listing,
     range: &KeyRange,
-    page: impl Fn(ListOptions) -> F,
+    page: impl Fn(Option<u32>, ListOptions) -> F,
 ) -> Result<(), Failure>
 where
-    F: Future<Output = Result<(Vec<T>, Option<String>), Error>>,
+    F: Future<Output = Result<KeyPage<T>, Error>>,
 {
     let mut left = usize::try_from(range.limit).unwrap_or(usize::MAX);
     let mut after = range.after.clone();
+    let mut partial = None;
     let more = loop {
         let options = ListOptions {
             prefix: range.prefix.clone(),
@@ -256,8 +270,20 @@ where
             limit: u32::try_from(left.saturating_add(1)).unwrap_or(u32::MAX),
             values: false,
         };
-        let (rows, next) = page(options).await.map_err(|error| failure(&error))?;
-        listing.push(rows.iter().take(left))?;
+        let fetched = page(None, options.clone()).await;
+        let (rows, next) = match fetched.map_err(|error| failure(&error)) {
+            Err(failed) if is_outage(&failed) => {
+                let count = open.cache.shards().await?;
+                let ask = |shard| rows_of_shard(&page, shard, options.clone());
+                let mut found = Box::pin(Partial::of_cache(&open.name, count, ask)).await?;
+                let mut rows = std::mem::take(&mut found.rows);
+                rows.sort_by(|(one, _), (other, _)| one.cmp(other));
+                partial = Some(found);
+                (rows, None)
+            }
+            fetched => fetched?,
+        };
+        listing.push(rows.iter().take(left).map(|(_, row)| row))?;
         if rows.len() > left || next.is_none() {
             break rows.len() > left;
         }
@@ -268,7 +294,28 @@ where
     if more {
         app.output.warn_of_more(range.limit);
     }
-    Ok(())
+    partial.map_or(Ok(()), |found| found.check(app.output))
+}
+
+/// Fetches pages of one shard, until it has `options.limit` rows or the shard has no more.
+async fn rows_of_shard<T, F>(
+    page: &impl Fn(Option<u32>, ListOptions) -> F,
+    shard: u32,
+    mut options: ListOptions,
+) -> Result<Vec<(String, T)>, Failure>
+where
+    F: Future<Output = Result<KeyPage<T>, Error>>,
+{
+    let mut rows = Vec::new();
+    loop {
+        let fetched = page(Some(shard), options.clone()).await;
+        let (found, next) = fetched.map_err(|error| failure(&error))?;
+        rows.extend(found);
+        if next.is_none() || rows.len() >= options.limit as usize {
+            return Ok(rows);
+        }
+        options.after = next;
+    }
 }
 
 pub(in crate::commands) async fn watch(app: &App, args: &CacheWatch) -> Result<(), Failure> {

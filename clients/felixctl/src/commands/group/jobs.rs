@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::Open;
 use crate::cli::{JobListing, JobsCommand, WholeGroup};
 use crate::commands::App;
+use crate::commands::partial::{Partial, is_outage};
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report, escape_line, row};
 
@@ -108,13 +109,14 @@ async fn known_group(app: &App, open: &Open, of: &WholeGroup) -> Result<Group, F
 
 async fn list(app: &App, open: &Open, args: &JobListing, state: JobState) -> Result<(), Failure> {
     let group = known_group(app, open, &args.of).await?;
-    let page = group.jobs(state, args.after, args.limit as usize).await?;
-    let rows = page.jobs.iter().map(job_row);
-    app.output.report(&if state == JobState::Running {
-        Report::list("felixctl.group.jobs.running/1", RUNNING_FIELDS, rows)
-    } else {
-        Report::list("felixctl.group.jobs.retrying/1", RETRYING_FIELDS, rows)
-    })?;
+    let page = group.jobs(state, args.after, args.limit as usize).await;
+    let page = match page.map_err(Failure::from) {
+        Err(failure) if is_outage(&failure) => {
+            return Box::pin(list_by_shard(app, &group, args, state)).await;
+        }
+        page => page?,
+    };
+    report_jobs(app, &page.jobs, state)?;
     if let Some(next) = page.next {
         let shown = page.jobs.len();
         app.output.warn(&format!(
@@ -122,6 +124,42 @@ async fn list(app: &App, open: &Open, args: &JobListing, state: JobState) -> Res
         ));
     }
     Ok(())
+}
+
+/// Lists the shards that answer. It does not suggest `--after`, because the next page would skip a missing shard.
+async fn list_by_shard(
+    app: &App,
+    group: &Group,
+    args: &JobListing,
+    state: JobState,
+) -> Result<(), Failure> {
+    let limit = args.limit as usize;
+    let ask = |shard: u32| async move {
+        let after = match args.after {
+            Some(after) if after.shard > shard => return Ok(Vec::new()),
+            Some(after) if after.shard == shard => Some(after.offset),
+            Some(_) | None => None,
+        };
+        let page = group.jobs_on(shard, state, after, limit.saturating_add(1));
+        Ok(page.await?.jobs)
+    };
+    let mut found = Partial::of_stream(&args.of.stream, group.shards().await?, ask).await?;
+    let has_more = found.rows.len() > limit;
+    found.rows.truncate(limit);
+    report_jobs(app, &found.rows, state)?;
+    if has_more {
+        app.output.warn_of_more(args.limit.into());
+    }
+    found.check(app.output)
+}
+
+fn report_jobs(app: &App, jobs: &[JobStatus], state: JobState) -> Result<(), Failure> {
+    let rows = jobs.iter().map(job_row);
+    Ok(app.output.report(&if state == JobState::Running {
+        Report::list("felixctl.group.jobs.running/1", RUNNING_FIELDS, rows)
+    } else {
+        Report::list("felixctl.group.jobs.retrying/1", RETRYING_FIELDS, rows)
+    })?)
 }
 
 /// Lists the hours in which an attempt ended.
@@ -135,12 +173,12 @@ async fn counts(app: &App, open: &Open, of: &WholeGroup) -> Result<(), Failure> 
             dead: u64,
         }
     }
-    let mut periods = known_group(app, open, of)
-        .await?
-        .job_counts()
-        .await?
-        .periods;
+    let group = &known_group(app, open, of).await?;
+    let ask = |shard| async move { Ok(group.job_counts_on(shard).await?.periods) };
+    let mut found = Partial::of_stream(&of.stream, group.shards().await?, ask).await?;
+    let mut periods: Vec<JobCounts> = std::mem::take(&mut found.rows);
     periods.retain(|it| it.done > 0 || it.retried > 0 || it.dead > 0);
+    periods.sort_by_key(|it| it.start_ms);
     let hour_of = |period: &JobCounts| period.start_ms / HOUR_MS * HOUR_MS;
     let hours = periods.chunk_by(|one, next| hour_of(one) == hour_of(next));
     let rows = hours.map(|hour| {
@@ -152,7 +190,8 @@ async fn counts(app: &App, open: &Open, of: &WholeGroup) -> Result<(), Failure> 
             dead: sum(|it| it.dead),
         }
     });
-    Ok(app.output.list("felixctl.group.jobs.counts/1", rows)?)
+    app.output.list("felixctl.group.jobs.counts/1", rows)?;
+    found.check(app.output)
 }
 
 async fn status(app: &App, open: &Open, of: &WholeGroup, job: JobAddress) -> Result<(), Failure> {

@@ -1,8 +1,11 @@
 //! `group settings` and `group members`: shows a group's workers, and changes how they get jobs.
 
+use felix_client::{Group, GroupMember};
+
 use super::Open;
 use crate::cli::GroupSettingsArgs;
 use crate::commands::App;
+use crate::commands::partial::{Partial, is_outage};
 use crate::exit::Failure;
 use crate::output::row;
 use crate::parse::show_duration;
@@ -53,7 +56,7 @@ pub(super) async fn members(app: &App, stream: &str, group: &str) -> Result<(), 
     row! { struct Row<'a> { member: &'a str, shards: &'a [u32], silent_ms: u64 } }
     let open = Open::new(app).await?;
     let unknown = open.unknown_group(app, stream, group).await?;
-    let members = open.group(stream, group)?.members().await?;
+    let members = Box::pin(find_members(stream, &open.group(stream, group)?)).await?;
     open.client.close().await;
     if let Some(unknown) = unknown.filter(|_| members.is_empty()) {
         return Err(unknown);
@@ -64,4 +67,16 @@ pub(super) async fn members(app: &App, stream: &str, group: &str) -> Result<(), 
         silent_ms: member.last_seen.as_millis() as u64,
     });
     Ok(app.output.list("felixctl.group.members/1", rows)?)
+}
+
+/// Any one shard gives the whole list, so nothing is missing while another is down.
+async fn find_members(stream: &str, group: &Group) -> Result<Vec<GroupMember>, Failure> {
+    match group.members().await.map_err(Failure::from) {
+        Err(failure) if is_outage(&failure) => {
+            let ask = |shard| async move { Ok(vec![group.members_via(shard).await?]) };
+            let found = Partial::of_stream(stream, group.shards().await?, ask).await?;
+            found.rows.into_iter().next().ok_or(failure)
+        }
+        members => members,
+    }
 }
