@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::Field;
 
-/// A row whose fields are the columns of its report. [`row`] implements it.
+/// A row whose fields are the columns of its report. `row!` implements it.
 pub trait Columns: Serialize {
     /// The columns, in the order of the table.
     const FIELDS: &'static [Field];
