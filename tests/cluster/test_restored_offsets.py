@@ -131,6 +131,21 @@ def test_a_reader_that_was_past_the_backup_is_told_and_misses_no_new_record(sing
     assert resumed.stdout == "new\n" and "continuing at offset 1 instead of 3" in resumed.stderr
 
 
+def test_no_count_includes_the_gaps_of_repeated_restores(single, tmp_path):
+    single.create_stream(name="jobs")
+    single.publish("jobs", ["first"])
+    single.run("group", "poll", "jobs", "workers", "--ack")
+    for name in "second", "third":
+        single.run("backup", tmp_path / name)
+        restart_from_backup(single, tmp_path / name)
+        single.publish("jobs", [name])
+    assert single.json("stream", "info", "jobs")["records"] == 3
+
+    single.run("stream", "purge", "jobs", "--yes")
+    single.publish("jobs", ["fourth"])
+    assert "removed an unknown number of records" in single.attempt("group", "poll", "jobs", "workers").stderr
+
+
 def test_history_holds_the_records_on_both_sides_of_the_gap(single, backup):
     def await_upload():
         end = rows(single, "--last", 1, stream="events")[0]["offset"]

@@ -20,6 +20,12 @@ use crate::parse::show_time;
 /// The minimum number of offsets that a shard skips after an operator accepts data loss.
 const OFFSETS_SKIPPED: u64 = 1_000_000_000;
 
+/// Only a restore takes a shard to this offset.
+pub(super) const RESTORED_OFFSET_MIN: u64 = 1 << 48;
+
+/// A restore that follows another within a second would skip fewer offsets than this.
+const RESTORE_SKIPS_MIN: u64 = 1_000_000;
+
 const RECORDS_MEANS: &str = "offsets from the oldest record to the newest, including transaction markers and aborted or compacted records";
 
 /// The most shards to measure. Measuring opens each shard, so a longer list is shown without numbers.
@@ -246,7 +252,7 @@ async fn explain(app: &App, client: &Client, stream: &StreamRecord, contents: &C
 }
 
 /// Counts a shard's records by subtracting offsets. The count excludes control records before the first real record,
-/// and the offsets that were skipped after an operator accepted data loss.
+/// and the offsets that were skipped after an accepted loss or a restore.
 async fn count(client: &Client, stream: &str, shard: u32, offsets: Range<u64>) -> Option<u64> {
     let limits = PageLimits {
         records: 1,
@@ -262,7 +268,12 @@ async fn count(client: &Client, stream: &str, shard: u32, offsets: Range<u64>) -
         };
         // Advance by the size of the smallest gap that data loss can leave. Such a step cannot pass over a whole gap.
         // So the range just covered holds records, followed at most by the start of one gap.
-        from = offsets.end.min(first + OFFSETS_SKIPPED + 1);
+        let mut step = OFFSETS_SKIPPED;
+        if first >= RESTORED_OFFSET_MIN {
+            // Another restore soon after leaves a smaller gap. Find any that would change the count by much.
+            step = (offsets.end.saturating_sub(first) / 4).clamp(RESTORE_SKIPS_MIN, step);
+        }
+        from = offsets.end.min(first + step + 1);
         let mut end = from;
         if from < offsets.end {
             let last = tail::last_records(client, stream, shard, from, 1).await;

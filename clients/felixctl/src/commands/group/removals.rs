@@ -3,6 +3,7 @@
 
 use felix_client::{Client, GroupRecord, PageLimits, ReadFailed};
 
+use crate::commands::stream_stats::RESTORED_OFFSET_MIN;
 use crate::commands::stream_stats::without_shards;
 use crate::output::{Output, counted};
 
@@ -69,9 +70,12 @@ impl<'a> Removals<'a> {
         let page = self.client.stream_read(self.stream, shard, from, nothing);
         match page.await {
             Err(ReadFailed::TooOld { oldest, .. }) => {
-                let lost = counted(oldest.min(record.offset).saturating_sub(from), "record");
+                let lost = match oldest.min(record.offset).saturating_sub(from) {
+                    RESTORED_OFFSET_MIN.. => "an unknown number of records".into(),
+                    offsets => format!("up to {}", counted(offsets, "record")),
+                };
                 self.output.warn(&format!(
-                    "shard {shard}: retention or a purge removed up to {lost} before the group received them, and any older jobs that were unfinished"
+                    "shard {shard}: retention or a purge removed {lost} before the group received them, and any older jobs that were unfinished"
                 ));
             }
             Err(failed) => self.may_ask = failed.code() != "forbidden",
