@@ -34,8 +34,10 @@ fn a_backup_of_a_running_node_is_restored_and_serves() {
     let read = restored.ok(&[&["read", "orders"], &format[..]].concat());
     assert_eq!(read, "0 k a=b before\n", "the copy is as old as the backup");
     assert_eq!(restored.ok(&["read", "clicks"]), "one\n");
-    let said = restored.ok(&["pub", "orders", "next"]);
-    assert_eq!(said, "published 1 record to orders at offset 1\n");
+    restored.ok(&["pub", "orders", "next"]);
+    let offset = restored.ok(&["read", "orders", "--last", "1", "-f", "%o"]);
+    let offset: u64 = offset.trim().parse().expect("an offset");
+    assert!(offset > 1, "the offset of `after` is not used again");
 }
 
 #[test]
