@@ -44,7 +44,7 @@ def test_offsets_are_consecutive_through_failovers_and_moves_under_load(cluster,
     assert cluster.json("stream", "info", stream)["records"] == len(written)
 
 
-def test_a_restored_shard_goes_on_without_a_gap_and_above_the_generations_that_wrote_nothing(cluster):
+def test_a_restored_shard_skips_ahead_once_and_goes_on_above_the_generations_that_wrote_nothing(cluster):
     stream, backup = cluster.create_stream(), cluster.home / "backup"
 
     def publish_and_locate(value):
@@ -63,4 +63,5 @@ def test_a_restored_shard_goes_on_without_a_gap_and_above_the_generations_that_w
     cluster.start_all()
     cluster.await_shards()
     offset, restored = publish_and_locate("after")
-    assert offset == 1 and written < idle < restored
+    assert offset > 1 and written < idle < restored
+    assert publish_and_locate("next")[0] == offset + 1
