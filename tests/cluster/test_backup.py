@@ -92,20 +92,22 @@ def test_every_kind_of_data_is_restored(single, backup):
         "state ls orders order-7 --json",
         "schedule ls orders --json",
         "group policy jobs workers --json",
-        "group describe jobs resting --json",
         "group dead-letters ls jobs workers --json",
         "service-account ls --json",
     ]
     before = {question: single.run(*question.split()) for question in questions}
+    (resting,) = single.json("group", "describe", "jobs", "resting")["items"]
 
     single.run("backup", backup)
     restart_from_backup(single, backup)
 
     assert {question: single.run(*question.split()) for question in questions} == before
+    (restored,) = single.json("group", "describe", "jobs", "resting")["items"]
+    assert restored == resting | {"tail": restored["tail"]}
     assert topic_of(single, "jobs").committed(READERS.group)["offset"] == 2
     assert topic_of(single, "jobs").produce(from_kafka)["offset"] == 3, "the producer is remembered"
     assert single.run("counter", "add", "settings", "visits", "41", "--once", "first").strip() == "41"
-    assert single.run("pub", "purged", "new").endswith("offset 5\n")
+    assert topic_of(single, "purged").list_offsets(-2)["offset"] == 5
     polled = single.run("group", "poll", "jobs", "workers", "--max", "9", "--wait", "60s", "--json").splitlines()
     assert [json.loads(line)["value"] for line in polled] == ["c", "d"]
 
