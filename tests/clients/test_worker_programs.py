@@ -47,7 +47,7 @@ console.log("stopped");
 @WITH_NODE
 def test_node_workers_keep_their_promises(dev, project):
     tests = shutil.copy(Path(__file__).with_name("workers.test.mjs"), project)
-    streams = [dev.cluster.create_stream() for _ in range(6)]
+    streams = [dev.cluster.create_stream() for _ in range(14)]
     variables = {"STREAMS": json.dumps(streams), "NODE_PATH": str(ROOT / "clients/node/node_modules")}
     subprocess.run(["node", tests], env=dev.environment | variables, check=True)
 

@@ -1,8 +1,10 @@
 // Checks the workers of the Node.js package. `test_worker_programs.py` runs it, and makes its streams.
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import { createRequire } from "node:module";
 import { after, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { connect, RejectJob, RetryJob } from "@felix/node";
 
 const client = await connect();
@@ -19,6 +21,11 @@ async function queueOf(payloads) {
   const options = { onFailure: (it) => failures.push(it), logger: { warn: (line) => logged.push(line) } };
   const reasons = async () => (await group.deadLetters()).map((letter) => letter.reason);
   return { stream, group, failures, logged, options, reasons };
+}
+
+/** Blocks the event loop, as a computation would. */
+function block(ms) {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 }
 
 test("a handler can reject its job, choose a delay, or settle the job itself", async () => {
@@ -62,6 +69,77 @@ test("the time limit aborts the signal and fails the attempt, and a late answer 
   assert.deepEqual(failures.map(({ error, fate }) => `${error.name} ${fate}`), ["TimeoutError retry", "TimeoutError dead"]);
 });
 
+test("jobs that compute do not use up each other's time, and nor does other work", async () => {
+  const { group, failures, options } = await queueOf(["waits", ...Array(7).fill("computes")]);
+  const handle = async (job) => {
+    if (job.text() === "computes") return block(250);
+    setImmediate(block, 1200);
+    for (let step = 0; step < 3; step++) await setTimeout(10);
+  };
+  await group.worker(handle, { ...options, concurrency: 8, timeoutMs: 1000 }).runUntilEmpty();
+  assert.deepEqual(failures, []);
+});
+
+test("hooks surround each attempt, and no hook or logger that throws fails a job or stops the worker", async () => {
+  const { group, reasons } = await queueOf(["bad", "good"]);
+  const log = [];
+  const note = (step) => async (job) => {
+    await setTimeout(step === "handler" || job.text() === "bad" ? 0 : 700);
+    log.push(`${step} ${job.text()}`);
+    if (step !== "handler" || job.text() === "bad") throw new RejectJob(`broken ${step}`);
+  };
+  const logger = { warn: (line) => (line.includes("beforeAttempt") ? Promise.reject(new Error("down")) : assert.fail()) };
+  const options = { beforeAttempt: note("before"), afterAttempt: note("after"), logger, timeoutMs: 500 };
+  await group.worker(note("handler"), options).runUntilEmpty();
+  assert.deepEqual(log, ["before bad", "handler bad", "after bad", "before good", "handler good", "after good"]);
+  assert.deepEqual(await reasons(), ["broken handler"]);
+});
+
+test("each attempt starts with the context of the worker's caller", async () => {
+  const [{ group }, storage, seen] = [await queueOf(["ann", "bob", "eve"]), new AsyncLocalStorage(), []];
+  const handle = (job) => {
+    seen.push(storage.getStore());
+    storage.enterWith(job.text());
+  };
+  await storage.run("caller", () => group.worker(handle, { concurrency: 2 }).runUntilEmpty());
+  assert.deepEqual(seen, ["caller", "caller", "caller"]);
+});
+
+test("a handler hears of the stop at once, and can give its job back uncounted", async () => {
+  const { group, failures, options } = await queueOf(["x"]);
+  const handle = async (_txn, _job, { stopping }) => {
+    worker.stop();
+    await once(stopping, "abort");
+    throw new RetryJob("stopping", { afterMs: 0 });
+  };
+  const worker = group.transactionalWorker(handle, options);
+  await worker.run();
+  const [job] = await group.poll(0, { waitMs: 120_000 });
+  assert.deepEqual([failures.map((it) => it.fate), job.attempts], [["released"], 1]);
+});
+
+test("a cancelled handler cleans up before its job is given back", async () => {
+  const [{ group }, claims] = [await queueOf(["x"]), []];
+  const handle = async (_job, { signal }) => {
+    worker.stop();
+    await once(signal, "abort");
+    await setTimeout(300);
+    claims.push((await group.describe())[0].inFlight);
+  };
+  const worker = group.worker(handle, { graceMs: 0 });
+  await worker.run();
+  assert.deepEqual(claims, [1]);
+});
+
+test("a test can run a delayed job at once, and ask for its handler's error", async () => {
+  const { stream, group, options } = await queueOf(["now"]);
+  await client.schedule(stream).add(new Date(Date.now() + 3_600_000), "delayed");
+  const handle = (job) => {
+    if (job.text() === "delayed") throw job.attempts === 1 ? new RetryJob("busy") : new RangeError("crashed");
+  };
+  await assert.rejects(group.worker(handle, options).runUntilEmpty({ skipDelays: true, raiseErrors: true }), RangeError);
+});
+
 test("groups are served in order or by weight, and bad arguments are refused by name", async () => {
   const { stream, group } = await queueOf(Array(6).fill("x"));
   const orderWith = async (names, options) => {
@@ -72,7 +150,7 @@ test("groups are served in order or by weight, and bad arguments are refused by 
   };
   assert.equal(await orderWith(["a", "b"]), "aaaaaabbbbbb");
   assert.equal((await orderWith(["c", "d"], { weights: [1, 3] })).slice(0, 8).replaceAll("c", ""), "dddddd");
-  for (const [name, value] of [["weights", [0]], ["timeoutMs", 0], ["onFailure", 7], ["logger", {}], ["signal", {}], ["timeLimit", 5]]) {
+  for (const [name, value] of [["weights", [0]], ["timeoutMs", 0], ["onFailure", 7], ["beforeAttempt", 7], ["afterAttempt", 7], ["newTrace", 7], ["logger", {}], ["signal", {}], ["timeLimit", 5]]) {
     const run = async () => client.worker([[group, () => {}]], { [name]: value }).runUntilEmpty();
     await assert.rejects(run, new RegExp(name.replace("Ms", "")));
   }
@@ -89,7 +167,7 @@ test("many workers that share a signal draw no warning and leave no listener", a
   assert.deepEqual([warnings, process.listenerCount("SIGTERM")], [[], before]);
 });
 
-test("every kind of publish continues its trace in the handler", async () => {
+test("every kind of publish continues its trace in the handler", async (t) => {
   // Unlike `import`, `require` looks in NODE_PATH.
   const require = createRequire(import.meta.url);
   const { SpanKind, SpanStatusCode, trace } = require("@opentelemetry/api");
@@ -123,4 +201,20 @@ test("every kind of publish continues its trace in the handler", async () => {
   assert.deepEqual([failed.name, failed.kind], [`process ${stream}`, SpanKind.CONSUMER]);
   assert.deepEqual([failed.parentSpanContext.spanId, failed.links[0].context.spanId], [request.spanId, request.spanId]);
   assert.deepEqual([failed.attributes["error.type"], failed.attributes["messaging.consumer.group.name"]], ["RejectJob", "g"]);
+
+  await t.test("newTrace gives each job of a chain its own trace, with a link", async () => {
+    const { stream, group } = await queueOf(["first"]);
+    await group.worker((job) => job.text() === "first" && client.publish(stream, "second"), { newTrace: true }).runUntilEmpty();
+    await provider.forceFlush();
+    const [first, second] = exporter.getFinishedSpans().filter((span) => span.name === `process ${stream}`);
+    assert.deepEqual([second.parentSpanContext, second.links[0].context.spanId], [undefined, first.spanContext().spanId]);
+    assert.notEqual(second.spanContext().traceId, first.spanContext().traceId);
+  });
+
+  await t.test("a broken span processor fails no job", async (t) => {
+    const { group, failures, options } = await queueOf(["x"]);
+    t.mock.method(SimpleSpanProcessor.prototype, "onStart", () => assert.fail());
+    await group.worker(() => {}, options).runUntilEmpty();
+    assert.deepEqual(failures, []);
+  });
 });

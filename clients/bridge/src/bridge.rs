@@ -234,7 +234,9 @@ impl Handles {
             }),
             (Object::Transaction(transaction), _) => transaction.call(name, args, reply)?,
             (Object::Worker(worker), "next") => reply.spawn(async move { worker.next().await }),
+            (Object::Worker(worker), "start") => reply.send(worker.start_time(args)),
             (Object::Worker(worker), "done") => reply.send(worker.done(args)),
+            (Object::Worker(worker), "free") => reply.send(worker.free(args)),
             (Object::Worker(worker), "stop") => {
                 worker.stop();
                 reply.send(Ok(Value::Null));

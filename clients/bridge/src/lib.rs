@@ -13,6 +13,7 @@ mod args;
 mod bridge;
 mod catalogue;
 mod connection;
+mod events;
 mod failure;
 mod groups;
 mod keyed;

@@ -11,10 +11,11 @@ use felix_client::{
     JobSlot, Queue,
 };
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::args::Args;
+use crate::events::{self, Event};
 use crate::failure::{Failure, Outcome};
 use crate::queues::Queues;
 use crate::reason::reason;
@@ -24,15 +25,15 @@ use crate::{groups, transaction};
 /// A running worker. The channel of events is unbounded, but a job keeps its slot until the host has answered it.
 #[derive(Debug)]
 pub(crate) struct Worker {
-    events: tokio::sync::Mutex<mpsc::UnboundedReceiver<Value>>,
+    events: tokio::sync::Mutex<events::Receiver>,
     /// The worker's result, which is set before its events end.
     ended: Arc<Mutex<Option<Result<(), CallFailed>>>>,
-    running: Running,
+    host: Host,
     stop: CancellationToken,
     _stop_on_drop: DropGuard,
 }
 
-/// The jobs that the host has not answered, by id.
+/// The jobs whose slots the host holds, by id.
 type Running = Arc<Mutex<HashMap<u64, HostJob>>>;
 
 /// A handler's result, if it has one, or its failure.
@@ -40,14 +41,16 @@ type Handled = Result<Option<Bytes>, JobFailed>;
 
 #[derive(Debug)]
 struct HostJob {
-    outcome: oneshot::Sender<Handled>,
+    job: ActiveJob,
+    /// `None` once the host has answered.
+    outcome: Option<oneshot::Sender<Handled>>,
     _slot: Option<JobSlot>,
 }
 
 /// Sends events to the host. It does not keep the channel open, so the events end with the worker.
 #[derive(Clone, Debug)]
 struct Host {
-    events: mpsc::WeakUnboundedSender<Value>,
+    events: events::Sender,
     running: Running,
 }
 
@@ -60,9 +63,9 @@ struct CancelNotice {
 
 impl Worker {
     pub(crate) fn start(client: &Client, queues: &Queues, args: Args) -> Outcome<Arc<Self>> {
-        let (sender, events) = mpsc::unbounded_channel();
+        let (open, sender, events) = events::channel();
         let host = Host {
-            events: sender.downgrade(),
+            events: sender,
             running: Running::default(),
         };
         let runner = runner(client, queues, args, &host)?;
@@ -73,12 +76,12 @@ impl Worker {
         tokio::spawn(async move {
             let outcome = Box::pin(runner.run_until(stopped)).await;
             *result.lock() = Some(outcome);
-            drop(sender);
+            drop(open);
         });
         Ok(Arc::new(Self {
             events: events.into(),
             ended,
-            running: host.running,
+            host,
             _stop_on_drop: stop.clone().drop_guard(),
             stop,
         }))
@@ -87,29 +90,51 @@ impl Worker {
     /// Waits for events, and returns null once the worker has stopped. Each is `kind, job id, detail`:
     ///
     /// * `job`: run a handler. The detail is the index of the group, the record, and for a queue the job's id.
+    /// * `stopping`: tell the handler that the grace period has begun.
     /// * `cancel`: tell the handler to stop. The detail says whether its time is up. The job must still be answered.
     /// * `failed`: log a failure, and call the hook.
     /// * `stuck`: log this message.
     pub(crate) async fn next(&self) -> Outcome {
-        let mut events = Vec::new();
-        let mut receiver = self.events.lock().await;
-        if receiver.recv_many(&mut events, usize::MAX).await > 0 {
+        let batch = self.events.lock().await.next().await;
+        if let Some(events) = batch {
             return Ok(Value::List(events));
         }
         self.ended.lock().take().transpose()?;
         Ok(Value::Null)
     }
 
+    /// Starts the time limit of job `id`, whose handler is about to be called.
+    pub(crate) fn start_time(&self, mut args: Args) -> Outcome {
+        let id: u64 = args.required("id")?;
+        self.host.events.note_alive();
+        if let Some(held) = self.host.running.lock().get(&id) {
+            held.job.start_time();
+        }
+        Ok(Value::Null)
+    }
+
     /// Answers job `id`. It has failed if there are `errors`, and then `reject` or `retry_after` may say what follows.
-    /// Otherwise it may have a `result`.
+    /// Otherwise it may have a `result`. With `keeps_slot`, the slot stays taken until [`Self::free`].
     pub(crate) fn done(&self, mut args: Args) -> Outcome {
         let id: u64 = args.required("id")?;
-        let job = self.running.lock().remove(&id);
-        if let Some(job) = job {
+        self.host.events.note_alive();
+        let mut running = self.host.running.lock();
+        let answer = running.get_mut(&id).and_then(|held| held.outcome.take());
+        if !args.or_default::<bool>("keeps_slot")? {
+            running.remove(&id);
+        }
+        drop(running);
+        if let Some(answer) = answer {
             // The host does not wait for this call, so a bad answer must show as the job's failure.
             let unreadable = |_| Err("the handler's error could not be read".into());
-            let _ = job.outcome.send(outcome(args).unwrap_or_else(unreadable));
+            let _ = answer.send(outcome(args).unwrap_or_else(unreadable));
         }
+        Ok(Value::Null)
+    }
+
+    pub(crate) fn free(&self, mut args: Args) -> Outcome {
+        let id: u64 = args.required("id")?;
+        self.host.running.lock().remove(&id);
         Ok(Value::Null)
     }
 
@@ -168,7 +193,9 @@ fn runner(client: &Client, queues: &Queues, mut args: Args, host: &Host) -> Outc
     }
     let reporter = host.clone();
     let watcher = host.clone();
+    let events = host.events.clone();
     Ok(runner
+        .hosted(move |patience| events.clone().probe(patience))
         .on_failure(move |failure| reporter.send("failed", &failure.job, described(failure)))
         .on_stuck(move |job| {
             let message = format!("{job} has not stopped at its time limit, and keeps its slot");
@@ -216,21 +243,27 @@ fn described(failure: &FailedAttempt) -> Value {
 
 impl Host {
     async fn handle(self, group: usize, job: ActiveJob, id: Option<String>) -> Handled {
-        let (outcome, answered) = oneshot::channel();
-        let _slot = job.keep_slot();
-        self.running
-            .lock()
-            .insert(job.id(), HostJob { outcome, _slot });
+        let (outcome, mut answered) = oneshot::channel();
+        let held = HostJob {
+            job: job.clone(),
+            outcome: Some(outcome),
+            _slot: job.keep_slot(),
+        };
+        self.running.lock().insert(job.id(), held);
         let record = groups::record(GroupRecord::clone(&job));
         self.send("job", &job, row![Value::int(group as u64), record, id]);
-        let _notice = CancelNotice { host: self, job };
+        let notice = CancelNotice { host: self, job };
+        tokio::select! {
+            biased;
+            handled = &mut answered => return handled?,
+            () = notice.job.stopping() => notice.host.send("stopping", &notice.job, Value::Null),
+        }
         answered.await?
     }
 
     fn send(&self, kind: &str, job: &ActiveJob, detail: Value) {
-        if let Some(events) = self.events.upgrade() {
-            let _ = events.send(row![kind, Value::int(job.id()), detail]);
-        }
+        let event = row![kind, Value::int(job.id()), detail];
+        self.events.send(Event::ForHost(event));
     }
 }
 

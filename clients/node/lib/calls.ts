@@ -42,8 +42,8 @@ class Bridge {
     this.#writer.call(id, handle, name, args);
     if (pending) this.#pending.set(id, pending);
     if (pending?.keepsAlive && this.#waiting++ === 0) this.#timer.ref();
-    if (this.#writer.length >= FLUSH_BYTES) this.#flush();
-    else if (first) process.nextTick(this.#flush);
+    if (this.#writer.length >= FLUSH_BYTES) this.flush();
+    else if (first) process.nextTick(this.flush);
   }
 
   /** The process may end without this call's answer. */
@@ -52,7 +52,7 @@ class Bridge {
     pending.keepsAlive = false;
   }
 
-  readonly #flush = (): void => {
+  readonly flush = (): void => {
     if (this.#writer.length > 0) this.#native.send(this.#writer.take());
   };
 
@@ -137,6 +137,12 @@ export class Handle {
   /** Starts a call and ignores its answer. */
   tell(name: string, args: Args = {}): void {
     bridge().start(this.id, name, args);
+  }
+
+  /** Like `tell`, but does not wait for the end of the tick, which the caller may block. */
+  tellNow(name: string, args: Args): void {
+    this.tell(name, args);
+    bridge().flush();
   }
 
   release(): void {

@@ -18,7 +18,8 @@ export class RejectJob extends Error {
 /**
  * Throw it in a handler to run the job again after `afterMs`, instead of after the retry policy's delay.
  *
- * The attempt counts as failed. If it was the last one allowed, the job becomes a dead letter.
+ * The attempt counts as failed. If it was the last one allowed, the job becomes a dead letter. But once the
+ * handler's `stopping` signal has aborted, `afterMs: 0` gives the job back without counting the attempt.
  */
 export class RetryJob extends Error {
   /** The name of this class. */
@@ -57,7 +58,8 @@ export interface FailedAttempt {
    *
    * - `retry`: it runs again after `retryInMs`.
    * - `dead`: it is a dead letter.
-   * - `released`: its transaction kept conflicting, or met a quota. It runs again, and this attempt does not count.
+   * - `released`: it runs again, and this attempt does not count. Its transaction kept conflicting or met a quota, or
+   *   its handler gave it back while the worker was stopping.
    * - `settled`: the handler had called `ack`, `nack` or `setAside` before it failed.
    * - `unknown`: the broker did not accept the outcome, so the job may run again.
    */

@@ -5,7 +5,7 @@ import { abortable, type Handle, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
 import { type CallOptions, type From, Job, type JobRow, startOf } from "./records.js";
 import { type Transaction, type TransactOptions, transact } from "./transaction.js";
-import { type Handler, type Route, Worker, type WorkerOptions } from "./worker.js";
+import { type Handler, type HandlerContext, type Route, Worker, type WorkerOptions } from "./worker.js";
 
 /** The options of `Group.poll`. */
 export interface PollOptions extends CallOptions {
@@ -105,7 +105,7 @@ export class Group {
    * `timeoutMs` applies to the transaction, as in `FelixClient.transact`. A job's time limit is `jobTimeoutMs`.
    */
   transactionalWorker(
-    handler: (txn: Transaction, job: Job, context: { readonly signal: AbortSignal }) => unknown,
+    handler: (txn: Transaction, job: Job, context: HandlerContext) => unknown,
     options: WorkerOptions & TransactOptions & { readonly jobTimeoutMs?: number | undefined } = {},
   ): Worker {
     requireFunction(handler, "handler");

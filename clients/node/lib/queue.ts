@@ -6,7 +6,7 @@ import { Group } from "./group.js";
 import { encoded, JobHandle, type QueueJob } from "./jobs.js";
 import type { RecordOptions } from "./records.js";
 import { traced } from "./tracing.js";
-import { type Handler, type Route, Worker, type WorkerOptions } from "./worker.js";
+import { type Handler, type HandlerContext, type Route, Worker, type WorkerOptions } from "./worker.js";
 
 /** The options of `FelixClient.queue`. Give a queue the same options in all programs that use it. */
 export interface QueueOptions {
@@ -31,7 +31,7 @@ export interface JobOptions extends RecordOptions {
 }
 
 /** The function that runs a queue's jobs. It works like a `Handler`, and its return value is the job's result. */
-export type QueueHandler = (job: QueueJob, context: { readonly signal: AbortSignal }) => unknown;
+export type QueueHandler = (job: QueueJob, context: HandlerContext) => unknown;
 
 /** A job queue, whose jobs have ids, a status, progress and results. Get one from `FelixClient.queue`. */
 export class Queue {

@@ -25,7 +25,10 @@ const CATALOGUE_FIELDS = { shards: INTEGER, replication: INTEGER, durable: FLAG,
 const WORKER_FIELDS = {
   concurrency: INTEGER,
   timeoutMs: DURATION,
+  beforeAttempt: FUNCTION,
+  afterAttempt: FUNCTION,
   onFailure: FUNCTION,
+  newTrace: FLAG,
   logger: kind("an object with a method warn", (value) => typeof Object(value).warn === "function"),
   name: TEXT,
   visibilityMs: DURATION,
@@ -235,7 +238,7 @@ checkMethods(QueueJob.prototype, "rejects", { progress: { progress: ANY, options
 
 checkMethods(JobHandle.prototype, "rejects", { status: { options: CALL }, result: { options: CALL }, cancel: { options: CALL } });
 
-checkMethods(Worker.prototype, "rejects", { runUntilEmpty: { options: optionsOf({ skipDelays: FLAG }) } });
+checkMethods(Worker.prototype, "rejects", { runUntilEmpty: { options: optionsOf({ skipDelays: FLAG, raiseErrors: FLAG }) } });
 
 checkMethods(Transaction.prototype, "rejects", {
   get: { cache: TEXT, key: TEXT, options: CALL },

@@ -61,15 +61,31 @@ export interface Traceable {
   readonly route: { readonly where: { readonly stream: string; readonly group: string } };
   readonly job: Job;
   readonly isCancelled: boolean;
+  readonly thrown: { readonly error: unknown } | undefined;
 }
 
-/** @internal Runs `work` in the span of an attempt. */
-export function processing(attempt: Traceable, work: () => Promise<void>): Promise<void> {
-  return api ? inSpan(api, attempt, work) : work();
+interface SpanOptions {
+  readonly newTrace: boolean | undefined;
+  /** Gets the errors of OpenTelemetry and its exporters, which must not fail the job. */
+  onError(error: unknown): void;
 }
 
-async function inSpan(api: Api, attempt: Traceable, work: () => Promise<void>): Promise<void> {
-  const { job, route } = attempt;
+/** @internal Runs `work`, which never fails, in the span of an attempt. */
+export async function processing(attempt: Traceable, { newTrace, onError }: SpanOptions, work: () => Promise<void>): Promise<void> {
+  if (!api) return work();
+  let working: Promise<void> | undefined;
+  try {
+    const [span, context] = startSpan(api, attempt, newTrace);
+    working = api.context.with(context, work);
+    await working;
+    endSpan(api, attempt, span);
+  } catch (error) {
+    onError(error);
+  }
+  return working ?? work();
+}
+
+function startSpan(api: Api, { job, route }: Traceable, root: boolean | undefined): [Span, Context] {
   const headers = Object.entries(job.headers).map(([name, value]) => [name, Buffer.from(value ?? []).toString()]);
   // Start from an empty context, so that a job does not join the trace in which its worker was started.
   const parent = api.propagation.extract(api.ROOT_CONTEXT, Object.fromEntries(headers));
@@ -84,21 +100,17 @@ async function inSpan(api: Api, attempt: Traceable, work: () => Promise<void>): 
     "messaging.felix.offset": Number(job.offset),
     "messaging.felix.attempt": job.attempts,
   };
-  const options = { kind: api.SpanKind.CONSUMER, attributes, links: publisher ? [{ context: publisher }] : [] };
+  const options = { kind: api.SpanKind.CONSUMER, root, attributes, links: publisher ? [{ context: publisher }] : [] };
   const span = api.trace.getTracer("felix").startSpan(`process ${route.where.stream}`, options, parent);
-  let errorType: string | undefined;
-  try {
-    await api.context.with(api.trace.setSpan(parent, span), work);
-  } catch (error) {
-    errorType = error instanceof Error ? error.name : "_OTHER";
-    span.recordException(error instanceof Error ? error : inspect(error));
-    throw error;
-  } finally {
-    if (attempt.isCancelled) errorType = "cancelled";
-    if (errorType !== undefined) {
-      span.setAttribute("error.type", errorType);
-      span.setStatus({ code: api.SpanStatusCode.ERROR });
-    }
-    span.end();
+  return [span, api.trace.setSpan(parent, span)];
+}
+
+function endSpan(api: Api, { thrown, isCancelled }: Traceable, span: Span): void {
+  if (thrown) span.recordException(thrown.error instanceof Error ? thrown.error : inspect(thrown.error));
+  if (thrown || isCancelled) {
+    const name = thrown?.error instanceof Error ? thrown.error.name : "_OTHER";
+    span.setAttribute("error.type", isCancelled ? "cancelled" : name);
+    span.setStatus({ code: api.SpanStatusCode.ERROR });
   }
+  span.end();
 }

@@ -27,7 +27,8 @@ class Reject(Exception):
 class Retry(Exception):
     """Raise it in a handler to run the job again `after` some seconds, instead of after the retry policy's delay.
 
-    The attempt counts as failed. If it was the last one allowed, the job becomes a dead letter.
+    The attempt counts as failed. If it was the last one allowed, the job becomes a dead letter. But once
+    `job.is_stopping` is true, `after=0` gives the job back without counting the attempt.
     """
 
     after: float | None = None
@@ -60,7 +61,8 @@ class FailedAttempt:
 
     * `retry`: it runs again after `retry_in` seconds.
     * `dead`: it is a dead letter.
-    * `released`: its transaction kept conflicting, or met a quota. It runs again, and this attempt does not count.
+    * `released`: it runs again, and this attempt does not count. Its transaction kept conflicting or met a quota, or
+      its handler gave it back while the worker was stopping.
     * `settled`: the handler had called `ack`, `nack` or `set_aside` before it failed.
     * `unknown`: the broker did not accept the outcome, so the job may run again.
     """

@@ -63,6 +63,9 @@ class _Group(Generic[H, W]):
         grace: Duration = 25,
         timeout: Duration | None = None,
         on_failure: Callable[[FailedAttempt], object] | None = None,
+        before_attempt: Callable[[GroupRecord], object] | None = None,
+        after_attempt: Callable[[GroupRecord], object] | None = None,
+        new_trace: bool = False,
     ) -> W:
         """Returns a worker that calls `handler` for each job. Call its `run` to start it.
 
@@ -70,8 +73,9 @@ class _Group(Generic[H, W]):
         and the group's retry policy applies. `WorkerOptions` explains the options.
         """
         options = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
-        limits = {"timeout": timeout, "on_failure": on_failure}
-        worker: W = self._worker(self._handle, {**self._where, **options, **limits}, handler)
+        hooks = {"on_failure": on_failure, "before_attempt": before_attempt, "after_attempt": after_attempt}
+        rules = {"timeout": timeout, "new_trace": new_trace, **hooks}
+        worker: W = self._worker(self._handle, {**self._where, **options, **rules}, handler)
         return worker
 
     @operation
@@ -214,6 +218,9 @@ class Group(_Group[Callable[[GroupRecord], object], Worker], Blocking):
         timeout: Duration | None = None,
         job_timeout: Duration | None = None,
         on_failure: Callable[[FailedAttempt], object] | None = None,
+        before_attempt: Callable[[GroupRecord], object] | None = None,
+        after_attempt: Callable[[GroupRecord], object] | None = None,
+        new_trace: bool = False,
     ) -> Worker:
         """Like `worker`, but the handler also gets a transaction that commits its writes and the job's `ack` together.
 
@@ -230,7 +237,8 @@ class Group(_Group[Callable[[GroupRecord], object], Worker], Blocking):
             transact(self._handle, options, body)
 
         args = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
-        rules = {"job_timeout": job_timeout, "on_failure": on_failure, "handler_acks": True}
+        hooks = {"on_failure": on_failure, "before_attempt": before_attempt, "after_attempt": after_attempt}
+        rules = {"job_timeout": job_timeout, "new_trace": new_trace, "handler_acks": True, **hooks}
         return Worker(self._handle, {**self._where, **args, **options, **rules}, handle)
 
 
@@ -251,6 +259,9 @@ class AsyncGroup(_Group[Callable[[GroupRecord], Awaitable[object]], AsyncWorker]
         timeout: Duration | None = None,
         job_timeout: Duration | None = None,
         on_failure: Callable[[FailedAttempt], object] | None = None,
+        before_attempt: Callable[[GroupRecord], object] | None = None,
+        after_attempt: Callable[[GroupRecord], object] | None = None,
+        new_trace: bool = False,
     ) -> AsyncWorker:
         """Like `worker`, but the handler also gets a transaction that commits its writes and the job's `ack` together.
 
@@ -267,5 +278,6 @@ class AsyncGroup(_Group[Callable[[GroupRecord], Awaitable[object]], AsyncWorker]
             await transact_async(self._handle, options, body)
 
         args = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
-        rules = {"job_timeout": job_timeout, "on_failure": on_failure, "handler_acks": True}
+        hooks = {"on_failure": on_failure, "before_attempt": before_attempt, "after_attempt": after_attempt}
+        rules = {"job_timeout": job_timeout, "new_trace": new_trace, "handler_acks": True, **hooks}
         return AsyncWorker(self._handle, {**self._where, **args, **options, **rules}, handle)

@@ -7,10 +7,11 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 
 from ._arguments import Duration, refuse_unknown
+from ._attempts import Route
 from ._calls import Async, Blocking, Handle, operation
 from ._groups import AsyncGroup, Group, _Group
 from ._jobs import AsyncJob, AsyncJobHandle, Job, JobHandle, job_args
-from ._worker import AsyncWorker, Route, Worker, WorkerOptions
+from ._worker import AsyncWorker, Worker, WorkerOptions
 
 if TYPE_CHECKING:
     from typing import Unpack

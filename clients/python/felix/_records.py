@@ -120,7 +120,7 @@ def events_of(source: Source, shard: int, rows: Any) -> list[Event]:
 class GroupRecord(_Record):
     """A job: a record that a consumer group has delivered to a handler or to `poll`."""
 
-    __slots__ = ("_origin", "attempts", "is_cancelled", "offset", "shard")
+    __slots__ = ("_origin", "attempts", "is_cancelled", "is_stopping", "offset", "shard")
 
     shard: int
     """The shard that holds the record."""
@@ -130,12 +130,14 @@ class GroupRecord(_Record):
     """The number of this attempt, starting at 1."""
     is_cancelled: bool
     """Becomes true when the worker's time limit or grace period ends this attempt. The handler should then return."""
+    is_stopping: bool
+    """Becomes true when the worker's grace period begins. `raise Retry(after=0)` then gives the job back, uncounted."""
 
     def __init__(self, row: Any) -> None:
         self.shard, self.offset, self.attempts, self.payload, self.key = row[:5]
         self._headers, self.time_ms, self.skipped_before = row[5:8]
         self._origin = row[8:]
-        self.is_cancelled = False
+        self.is_cancelled = self.is_stopping = False
 
     def __repr__(self) -> str:
         return f"GroupRecord(shard={self.shard}, offset={self.offset}, attempts={self.attempts})"

@@ -15,6 +15,8 @@ _CLEANUP_SECONDS = 5
 _stops: list[Callable[[], None]] = []
 _handler_before: Any = None
 _is_signal_owed = False
+# Holds the signal mask that a thread had before it began to fork.
+_forking = threading.local()
 
 
 def _terminate(number: int, frame: Any) -> None:
@@ -31,6 +33,33 @@ def _terminate(number: int, frame: Any) -> None:
         os.kill(os.getpid(), number)
 
 
+def _before_fork() -> None:
+    """Holds SIGTERM back, because Python discards a signal that reaches the child before `_after_fork_in_child`."""
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]) if _stops else None
+
+
+def _after_fork() -> None:
+    if (mask := getattr(_forking, "mask", None)) is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _after_fork_in_child() -> None:
+    """The child has no workers. If it kept our handler, `multiprocessing` could not terminate it."""
+    global _is_signal_owed
+    _is_signal_owed = False
+    _stops.clear()
+    _restore_handler()
+    _after_fork()
+
+
+def _restore_handler() -> None:
+    if signal.getsignal(signal.SIGTERM) is _terminate:
+        signal.signal(signal.SIGTERM, _handler_before or signal.SIG_DFL)
+
+
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)
+
+
 @contextlib.contextmanager
 def stopped_by_sigterm(stop: Callable[[], None]) -> Iterator[None]:
     """Python lets only the main thread handle signals."""
@@ -42,9 +71,11 @@ def stopped_by_sigterm(stop: Callable[[], None]) -> Iterator[None]:
     try:
         yield
     finally:
-        _stops.remove(stop)
-        if on_main_thread and not _stops and signal.getsignal(signal.SIGTERM) is _terminate:
-            signal.signal(signal.SIGTERM, _handler_before or signal.SIG_DFL)
+        # A forked child has forgotten the worker.
+        with contextlib.suppress(ValueError):
+            _stops.remove(stop)
+        if on_main_thread and not _stops:
+            _restore_handler()
         if _is_signal_owed and not _stops:
             _is_signal_owed = False
             timer = threading.Timer(_CLEANUP_SECONDS, os.kill, (os.getpid(), signal.SIGTERM))

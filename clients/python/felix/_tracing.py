@@ -5,18 +5,18 @@ OpenTelemetry is not a dependency. A program that traces has imported it, and an
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Mapping
 from typing import Any
 
 from ._calls import Args
 from ._native import VERSION
 from ._records import GroupRecord, pairs
 
-_UNTRACED = contextlib.nullcontext()
+
+def is_tracing() -> bool:
+    return "opentelemetry.trace" in sys.modules
 
 
 def _api(name: str) -> Any:
@@ -26,7 +26,7 @@ def _api(name: str) -> Any:
 def traced(headers: Mapping[Any, Any] | None) -> list[tuple[Any, Any]] | None:
     """Like `pairs`, and adds the current trace context unless the headers already have one."""
     own = pairs(headers)
-    if "opentelemetry.trace" not in sys.modules:
+    if not is_tracing():
         return own
     carrier: dict[str, str] = {}
     _api("propagate").inject(carrier)
@@ -35,18 +35,15 @@ def traced(headers: Mapping[Any, Any] | None) -> list[tuple[Any, Any]] | None:
     return [*(it for it in carrier.items() if it[0] not in (headers or ())), *(own or ())]
 
 
-def processing(where: Args, job: GroupRecord) -> AbstractContextManager[None]:
-    """The span of one attempt at a job."""
-    return _span(where, job) if "opentelemetry.trace" in sys.modules else _UNTRACED
-
-
-@contextlib.contextmanager
-def _span(where: Args, job: GroupRecord) -> Iterator[None]:
+def enter_span(where: Args, job: GroupRecord, *, new_trace: bool) -> Any:
+    """Starts the span of an attempt. It stays current for good, because the attempt has a context of its own."""
     trace, context = _api("trace"), _api("context")
     carrier = {name: value.decode(errors="replace") for name, value in job.headers.items() if value is not None}
     # Start from an empty context, so that a job does not join the trace in which its worker was started.
     parent = _api("propagate").extract(carrier, context.Context())
     publisher = trace.get_current_span(parent).get_span_context()
+    if new_trace:
+        parent = trace.set_span_in_context(trace.INVALID_SPAN, parent)
     span = trace.get_tracer("felix", VERSION).start_span(
         f"process {where['stream']}",
         parent,
@@ -63,17 +60,15 @@ def _span(where: Args, job: GroupRecord) -> Iterator[None]:
             "messaging.felix.attempt": job.attempts,
         },
     )
-    token = context.attach(trace.set_span_in_context(span, parent))
-    error_type = None
-    try:
-        yield
-    except BaseException as error:
-        error_type = type(error).__qualname__
+    context.attach(trace.set_span_in_context(span, parent))
+    return span
+
+
+def end_span(span: Any, job: GroupRecord, error: BaseException | None) -> None:
+    trace = _api("trace")
+    if error is not None:
         span.record_exception(error)
-        raise
-    finally:
-        if error_type := "cancelled" if job.is_cancelled else error_type:
-            span.set_attribute("error.type", error_type)
-            span.set_status(trace.Status(trace.StatusCode.ERROR))
-        context.detach(token)
-        span.end()
+    if job.is_cancelled or error is not None:
+        span.set_attribute("error.type", "cancelled" if job.is_cancelled else type(error).__qualname__)
+        span.set_status(trace.Status(trace.StatusCode.ERROR))
+    span.end()

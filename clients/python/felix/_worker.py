@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
+import functools
 import inspect
 import logging
 import os
@@ -11,20 +13,17 @@ import queue
 import socket
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, TypedDict
 
 from ._arguments import Duration
-from ._callbacks import finished, finished_async, refuse_generator, require_async, require_plain
+from ._attempts import Attempt, Route, Run
+from ._callbacks import finished, finished_async, require_async, require_plain
 from ._calls import Args, BlockingHandle, FutureHandle, Handle, Receipt
-from ._errors import FelixError
-from ._failures import FailedAttempt, Reject, answer_for
-from ._jobs import AsyncJob, Job, encoded
+from ._django_db import close_old_connections, own_connections
+from ._failures import FailedAttempt
+from ._hooks import HOOK_PATIENCE_SECONDS, Background, Hooks, log
 from ._records import GroupRecord
 from ._signals import stopped_by_sigterm
-from ._tracing import processing
-
-_log = logging.getLogger("felix")
 
 
 class WorkerOptions(TypedDict, total=False):
@@ -38,100 +37,21 @@ class WorkerOptions(TypedDict, total=False):
     concurrency: int
     """How many jobs run at once; 1 by default."""
     timeout: Duration | None
-    """The time limit of one attempt, after which it fails. By default there is none."""
+    """The time limit of one attempt, from its handler's start. After it, the attempt fails. By default there is none."""
+    before_attempt: Callable[[GroupRecord], object] | None
+    """A function that is called before each handler, in its thread or task. Its errors are only logged."""
+    after_attempt: Callable[[GroupRecord], object] | None
+    """Like `before_attempt`, but called once the handler has ended, in whatever way."""
     on_failure: Callable[[FailedAttempt], object] | None
     """A function that is called after each failed attempt, for example to report it to an error tracker."""
+    new_trace: bool
+    """Whether each attempt starts its own OpenTelemetry trace, with a link to the one that added the job."""
     name: str | None
     """The worker's name, unique by default. A worker that restarts under the same name takes its jobs back at once."""
     visibility: Duration
     """If this worker dies, how long it takes until other workers get its jobs; 30 s by default."""
     grace: Duration
     """How long running jobs may continue after the worker is told to stop; 25 s by default."""
-
-
-class Route(NamedTuple):
-    """A group or queue, and the handler of its jobs."""
-
-    where: Args
-    handler: Callable[[GroupRecord], Any]
-
-    def result(self, returned: object) -> str | None:
-        """What to store for a handler that has returned."""
-        if returned is None or not self.where.get("is_queue") or self.where.get("results") is False:
-            return None
-        try:
-            return encoded(returned, "the handler's result")
-        except TypeError as error:
-            # Another attempt would repeat the handler's work, and fail in the same way.
-            raise Reject(str(error)) from None
-
-
-@dataclass
-class _Attempt:
-    id: int
-    route: Route
-    job: GroupRecord
-    error: BaseException | None = None
-    task: asyncio.Task[None] | None = None
-
-    def cancel(self) -> None:
-        if self.task and not self.job.is_cancelled:
-            # A task that is cancelled before its first step would never answer the job, so let that step come first.
-            self.task.get_loop().call_soon(self.task.cancel)
-        self.job.is_cancelled = True
-
-
-class _Run:
-    """One run of a worker: its attempts, from their start until they have succeeded or their failure is reported."""
-
-    def __init__(self, handle: Handle, connection: Handle, routes: Sequence[Route]) -> None:
-        self._handle, self._connection, self._routes = handle, connection, routes
-        self._job = AsyncJob if isinstance(handle, FutureHandle) else Job
-        self._attempts: dict[int, _Attempt] = {}
-
-    def dispatch(
-        self, events: Any, start: Callable[[_Attempt], None], on_failure: Callable[[FailedAttempt], None]
-    ) -> None:
-        for kind, id, detail in events:
-            if kind == "job":
-                index, row, job_id = detail
-                route = self._routes[index]
-                job = GroupRecord(row) if job_id is None else self._job(row, job_id, self._connection, route.where)
-                attempt = self._attempts[id] = _Attempt(id, route, job)
-                start(attempt)
-            elif kind == "failed":
-                on_failure(self._failed(self._attempts.pop(id, None), detail))
-            elif kind == "stuck":
-                _log.error("%s", detail)
-            elif cancelled := self._attempts.get(id):
-                cancelled.cancel()
-
-    def finish(self, attempt: _Attempt, result: str | None) -> None:
-        self._attempts.pop(attempt.id, None)
-        self._handle.tell("done", {"id": attempt.id, "result": result})
-
-    def fail(self, attempt: _Attempt, error: BaseException) -> None:
-        attempt.error = error
-        self._handle.tell("done", {"id": attempt.id, **answer_for(error)})
-
-    def cancel_all(self) -> None:
-        for attempt in list(self._attempts.values()):
-            attempt.cancel()
-
-    @staticmethod
-    def _failed(attempt: _Attempt | None, detail: Args) -> FailedAttempt:
-        error = attempt.error if attempt else None
-        if detail["is_timeout"]:
-            error = TimeoutError(detail["reason"])
-            if attempt:
-                attempt.cancel()
-        elif error is None:
-            error = FelixError(detail["reason"])
-            error.code = "not_acknowledged"
-        level = logging.ERROR if detail["fate"] == "dead" else logging.WARNING
-        _log.log(level, "%s", detail["message"], exc_info=error)
-        job = attempt.job if attempt else GroupRecord(detail["record"])
-        return FailedAttempt(detail["stream"], detail["group"], job, error, detail["fate"], detail["retry_in"])
 
 
 class _Worker:
@@ -142,10 +62,7 @@ class _Worker:
         self._args = {"concurrency": 1, **args, "groups": [it.where for it in routes], "connection": connection.id}
         if not self._args.get("name"):
             self._args["name"] = f"{socket.gethostname()[:40]}-{os.getpid()}-{os.urandom(3).hex()}"
-        self._on_failure: Any = self._args.pop("on_failure", None)
-        refuse_generator(self._on_failure, "on_failure")
-        if self._on_failure is not None and not callable(self._on_failure):
-            raise TypeError("on_failure must be a function")
+        self._hooks = Hooks(self._args)
         self._handle: Handle | None = None
         self._stopped = False
 
@@ -156,17 +73,23 @@ class _Worker:
             self._handle.tell("stop", {})
 
     @contextlib.contextmanager
-    def _open(self, handle: Handle, mode: Args) -> Iterator[None]:
+    def _open(self, handle: Handle, mode: Args) -> Iterator[Run]:
+        args = {**self._args, **mode}
+        for flag in ("new_trace", "raise_errors"):
+            if not isinstance(args.get(flag, False), bool):
+                raise TypeError(f"{flag} must be True or False")
+        run = Run(handle, self._connection, self._routes, args)
         with stopped_by_sigterm(self.stop):
             # Opening is answered at once, so this does not block an event loop.
-            Receipt(handle, "open.worker", {**self._args, **mode}).result()
+            Receipt(handle, "open.worker", args).result()
             self._handle = handle
             if self._stopped:
                 self.stop()
             try:
-                yield
+                yield run
             finally:
                 handle.release()
+        run.raise_error()
 
 
 class Worker(_Worker):
@@ -176,67 +99,79 @@ class Worker(_Worker):
         super().__init__(connection, args, handler)
         for route in self._routes:
             require_plain(route.handler)
-        if inspect.iscoroutinefunction(self._on_failure):
-            raise TypeError("on_failure must be a plain function; for an async one, use felix.connect_async")
+        self._hooks.require_plain()
+        self._is_interrupted = False
 
     def run(self) -> None:
         """Runs jobs until `stop`, SIGTERM or Ctrl-C. A second Ctrl-C does not wait for running jobs."""
         self._run({})
 
-    def run_until_empty(self, *, skip_delays: bool = False) -> None:
+    def run_until_empty(self, *, skip_delays: bool = False, raise_errors: bool = False) -> None:
         """Like `run`, but also returns once every job is done or a dead letter, which is useful in tests.
 
-        With `skip_delays`, failed jobs are retried at once.
+        With `skip_delays`, retries and delayed jobs do not wait. With `raise_errors`, the first failure stops the
+        worker and is raised, unless it is a `Retry` after which the job runs again.
         """
-        self._run({"until_empty": True, "skip_delays": skip_delays})
+        self._run({"until_empty": True, "skip_delays": skip_delays, "raise_errors": raise_errors})
 
     def _run(self, mode: Args) -> None:
-        handle = BlockingHandle(self._connection.bridge)
-        run = _Run(handle, self._connection, self._routes)
-        attempts: queue.SimpleQueue[_Attempt | None] = queue.SimpleQueue()
-        interrupted, threads = False, 0
-        with self._open(handle, mode):
+        attempts: queue.SimpleQueue[Attempt | None] = queue.SimpleQueue()
+        threads = 0
+        with self._open(BlockingHandle(self._connection.bridge), mode) as run:
             try:
-                waiting: Receipt[Any] = Receipt(handle, "next", {})
-                while threads < self._args["concurrency"]:
-                    threading.Thread(target=self._work, args=(run, attempts), name="felix-job", daemon=True).start()
-                    threads += 1
-                while True:
-                    try:
-                        events = waiting.result()
-                    except KeyboardInterrupt:
-                        if interrupted:
-                            raise
-                        interrupted = True
-                        self.stop()
-                        continue
-                    if events is None:
-                        break
-                    run.dispatch(events, attempts.put, self._notify)
-                    waiting = Receipt(handle, "next", {})
+                with Background("felix-hook") as hooks, Background("felix-log") as logs:
+                    while threads < self._args["concurrency"]:
+                        threading.Thread(target=self._work, args=(run, attempts), name="felix-job", daemon=True).start()
+                        threads += 1
+                    notify = functools.partial(hooks.submit, self._notify)
+                    for events in self._events(run.handle):
+                        run.dispatch(events, attempts.put, functools.partial(logs.submit, log), notify)
             finally:
                 run.cancel_all()
                 for _ in range(threads):
                     attempts.put(None)
-        if interrupted:
-            raise KeyboardInterrupt
+            if self._is_interrupted:
+                raise KeyboardInterrupt
 
-    def _work(self, run: _Run, attempts: queue.SimpleQueue[_Attempt | None]) -> None:
-        while attempt := attempts.get():
+    def _events(self, handle: Handle) -> Iterator[Any]:
+        self._is_interrupted = False
+        waiting: Receipt[Any] = Receipt(handle, "next", {})
+        while True:
             try:
-                with processing(attempt.route.where, attempt.job):
-                    result = attempt.route.result(finished(attempt.route.handler(attempt.job), "the handler"))
-            except BaseException as error:
-                run.fail(attempt, error)
-            else:
-                run.finish(attempt, result)
+                events = waiting.result()
+            except KeyboardInterrupt:
+                if self._is_interrupted:
+                    raise
+                self._is_interrupted = True
+                self.stop()
+                continue
+            if events is None:
+                return
+            yield events
+            waiting = Receipt(handle, "next", {})
+
+    def _work(self, run: Run, attempts: queue.SimpleQueue[Attempt | None]) -> None:
+        while attempt := attempts.get():
+            contextvars.Context().run(self._attempt, run, attempt)
+
+    def _attempt(self, run: Run, attempt: Attempt) -> None:
+        run.enter(attempt)
+        close_old_connections()
+        self._hooks.call("before_attempt", attempt.job)
+        try:
+            run.start(attempt)
+            result = attempt.route.result(finished(attempt.route.handler(attempt.job), "the handler"))
+        except BaseException as error:
+            run.fail(attempt, error)
+        else:
+            run.finish(attempt, result)
+        self._hooks.call("after_attempt", attempt.job)
+        close_old_connections()
+        run.leave(attempt)
 
     def _notify(self, failure: FailedAttempt) -> None:
-        try:
-            if self._on_failure:
-                finished(self._on_failure(failure), "on_failure")
-        except Exception:
-            _log.exception("on_failure failed")
+        self._hooks.call("on_failure", failure)
+        close_old_connections()
 
 
 class AsyncWorker(_Worker):
@@ -254,17 +189,17 @@ class AsyncWorker(_Worker):
         """Runs jobs until `stop`, SIGTERM or cancellation. Handlers that outlast the grace period are cancelled."""
         await self._run({})
 
-    async def run_until_empty(self, *, skip_delays: bool = False) -> None:
+    async def run_until_empty(self, *, skip_delays: bool = False, raise_errors: bool = False) -> None:
         """Like `run`, but also returns once every job is done or a dead letter, which is useful in tests.
 
-        With `skip_delays`, failed jobs are retried at once.
+        With `skip_delays`, retries and delayed jobs do not wait. With `raise_errors`, the first failure stops the
+        worker and is raised, unless it is a `Retry` after which the job runs again.
         """
-        await self._run({"until_empty": True, "skip_delays": skip_delays})
+        await self._run({"until_empty": True, "skip_delays": skip_delays, "raise_errors": raise_errors})
 
     async def _run(self, mode: Args) -> None:
-        handle = FutureHandle(self._connection.bridge)
-        with self._open(handle, mode):
-            dispatching = asyncio.ensure_future(self._dispatch(handle))
+        with self._open(FutureHandle(self._connection.bridge), mode) as run:
+            dispatching = asyncio.ensure_future(self._dispatch(run))
             try:
                 await asyncio.shield(dispatching)
             except asyncio.CancelledError:
@@ -272,47 +207,54 @@ class AsyncWorker(_Worker):
                 await dispatching
                 raise
 
-    async def _dispatch(self, handle: FutureHandle) -> None:
+    async def _dispatch(self, run: Run) -> None:
         loop = asyncio.get_running_loop()
-        run = _Run(handle, self._connection, self._routes)
         # The loop holds its tasks only weakly.
         handlers: set[asyncio.Task[None]] = set()
         hooks: set[asyncio.Task[None]] = set()
 
-        def start(attempt: _Attempt) -> None:
-            attempt.task = loop.create_task(self._work(run, attempt))
-            handlers.add(attempt.task)
-            attempt.task.add_done_callback(handlers.discard)
+        def start(attempt: Attempt) -> None:
+            handlers.add(handler := loop.create_task(self._attempt(run, attempt)))
+            handler.add_done_callback(handlers.discard)
 
         def notify(failure: FailedAttempt) -> None:
-            if self._on_failure:
-                hooks.add(hook := loop.create_task(self._notify(failure)))
-                hook.add_done_callback(hooks.discard)
+            hooks.add(hook := loop.create_task(self._notify(failure)))
+            hook.add_done_callback(hooks.discard)
 
         try:
-            while (events := await handle.call("next", {})) is not None:
-                run.dispatch(events, start, notify)
+            while (events := await run.handle.call("next", {})) is not None:
+                run.dispatch(events, start, log, notify)
         finally:
             run.cancel_all()
-        await asyncio.gather(*hooks)
+        if hooks:
+            await asyncio.wait(hooks, timeout=HOOK_PATIENCE_SECONDS)
 
-    async def _work(self, run: _Run, attempt: _Attempt) -> None:
+    async def _attempt(self, run: Run, attempt: Attempt) -> None:
+        attempt.task = asyncio.current_task()
+        run.enter(attempt)
+        async with own_connections():
+            await self._hooks.call_async("before_attempt", attempt.job)
+            await self._handle_job(run, attempt)
+            await self._hooks.call_async("after_attempt", attempt.job)
+        run.leave(attempt)
+
+    async def _handle_job(self, run: Run, attempt: Attempt) -> None:
         try:
-            with processing(attempt.route.where, attempt.job):
-                call: Awaitable[object] = attempt.route.handler(attempt.job)
-                result = attempt.route.result(await finished_async(call, "the handler"))
+            run.start(attempt)
+            call: Awaitable[object] = attempt.route.handler(attempt.job)
+            result = attempt.route.result(await finished_async(call, "the handler"))
         except BaseException as error:
-            if isinstance(error, (KeyboardInterrupt, SystemExit, GeneratorExit)):
+            # The application's own handler of SIGTERM may raise `SystemExit` in whichever task is running.
+            is_exit = isinstance(error, SystemExit) and self._stopped
+            if is_exit or isinstance(error, (KeyboardInterrupt, GeneratorExit)):
                 raise
             run.fail(attempt, error)
         else:
             run.finish(attempt, result)
             if not self._has_warned and not inspect.isawaitable(call):
                 self._has_warned = True
-                _log.warning("a plain handler blocks the event loop; make it async, or use felix.connect")
+                log(logging.WARNING, "a plain handler blocks the event loop; make it async, or use felix.connect")
 
     async def _notify(self, failure: FailedAttempt) -> None:
-        try:
-            await finished_async(self._on_failure(failure), "on_failure")
-        except Exception:
-            _log.exception("on_failure failed")
+        async with own_connections():
+            await self._hooks.call_async("on_failure", failure)

@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import os
 
+import felix
 import pytest
 
 from clients import packages
@@ -26,6 +27,18 @@ def dev(dev, monkeypatch):
     for name, value in dev.environment.items():
         monkeypatch.setenv(name, value)
     return dev
+
+
+@pytest.fixture
+def client(dev):
+    with felix.connect() as connection:
+        yield connection
+
+
+@pytest.fixture
+def stream(dev):
+    """One shard, led by another broker than the client's."""
+    return dev.cluster.create_stream()
 
 
 def pytest_pyfunc_call(pyfuncitem):

@@ -11,18 +11,6 @@ import pytest
 from rig.waiting import PATIENCE, until
 
 
-@pytest.fixture
-def client(dev):
-    with felix.connect() as connection:
-        yield connection
-
-
-@pytest.fixture
-def stream(dev):
-    """One shard, led by another broker than the client's."""
-    return dev.cluster.create_stream()
-
-
 def queue_of(client, stream, payloads, attempts=2):
     group = client.group(stream, "g")
     group.set_retry_policy(attempts=attempts, backoff=0.01)
@@ -161,6 +149,46 @@ def test_running_until_empty_includes_follow_up_jobs_and_can_skip_delays(dev, cl
     assert runs == [1, 2, 3, 4, 5]
 
 
+def test_skipping_delays_runs_delayed_jobs_soonest_first_and_no_recurring_one(client, stream):
+    queue, ran = client.queue(stream, create=True), []
+    queue.add("last", delay=7200)
+    timeout, first = queue.add("timeout", delay=3600), queue.add("first", delay=600)
+    client.schedule(stream).add_recurring("yearly", "0 0 29 2 *", '"recurring"')
+
+    def handle(job):
+        ran.append(job.json())
+        if job.json() == "first":
+            queue.add("second", delay=600)
+        if job.json() == "second":
+            timeout.cancel()
+        return job.json()
+
+    queue.worker(handle).run_until_empty()
+    assert ran == []
+    queue.worker(handle).run_until_empty(skip_delays=True)
+    assert (ran, first.result()) == (["first", "second", "last"], "first")
+
+
+def test_skipping_delays_ends_an_earlier_backoff_and_an_endless_chain(client, stream):
+    group, ran = queue_of(client, stream, ["x"]), []
+    group.nack(group.poll(0, wait=PATIENCE)[0], 3600)
+    worker = group.worker(lambda job: ran.append(client.schedule(stream).add(3600, "again")))
+    worker.run_until_empty(skip_delays=True)
+    assert len(ran) == 101
+
+
+async def test_a_test_can_ask_for_the_error_of_a_handler(client, stream):
+    def crash(job):
+        raise felix.Retry() if job.attempts == 1 else KeyError("missing")
+
+    client.publish(stream, "x")
+    with pytest.raises(KeyError, match="missing"):
+        client.group(stream, "threads").worker(crash).run_until_empty(skip_delays=True, raise_errors=True)
+    async with await felix.connect_async() as own:
+        with pytest.raises(KeyError, match="missing"):
+            await own.group(stream, "asyncio").worker(crash).run_until_empty(skip_delays=True, raise_errors=True)
+
+
 def test_an_urgent_group_goes_first_and_nothing_is_claimed_ahead(dev, client, stream):
     alerts = dev.cluster.create_stream()
     urgent, bulk, order = client.group(alerts, "g"), client.group(stream, "g"), []
@@ -201,6 +229,9 @@ def test_a_worker_refuses_bad_arguments_by_name(client, stream):
         "concurrency": [0, 1.5],
         "weights": [[0], [1, 2], 3],
         "on_failure": [7, asyncio.sleep],
+        "before_attempt": [7, asyncio.sleep],
+        "after_attempt": [7, asyncio.sleep],
+        "new_trace": ["yes"],
         "grace": ["long"],
         "time_limit": [1],
     }

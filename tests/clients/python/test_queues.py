@@ -16,12 +16,6 @@ DAY = timedelta(days=1)
 
 
 @pytest.fixture
-def client(dev):
-    with felix.connect() as connection:
-        yield connection
-
-
-@pytest.fixture
 def queue(dev, client):
     """Three shards, led by other brokers than the client's."""
     return client.queue(dev.stream(spread_keyless=True), create=True)

@@ -71,3 +71,23 @@ async def test_each_failed_attempt_of_an_async_handler_has_a_span_with_its_error
         await client.group(stream, "g").worker(handle, timeout=1).run_until_empty(skip_delays=True)
     outcomes = [(span.attributes.get("error.type"), span.status.is_ok) for span in spans_of(exporter, stream)]
     assert outcomes[:3] == [("KeyError", False), ("cancelled", False), (None, True)]
+
+
+def test_new_trace_gives_each_job_of_a_chain_its_own_trace_with_a_link(client, stream, exporter):
+    client.publish(stream, "first")
+    worker = client.group(stream, "g").worker(
+        lambda job: job.text() == "first" and client.publish(stream, "second"), new_trace=True
+    )
+    worker.run_until_empty()
+    first, second = spans_of(exporter, stream)
+    assert (second.parent, second.links[0].context.span_id) == (None, first.context.span_id)
+    assert second.context.trace_id != first.context.trace_id
+
+
+@pytest.mark.parametrize("step", ["on_start", "on_end"])
+def test_a_broken_span_processor_fails_no_job(client, stream, exporter, monkeypatch, step):
+    monkeypatch.setattr(SimpleSpanProcessor, step, lambda *_, **__: 1 / 0)
+    client.publish(stream, "x")
+    attempts = []
+    client.group(stream, "g").worker(lambda job: attempts.append(job.attempts)).run_until_empty(skip_delays=True)
+    assert attempts == [1]

@@ -1,12 +1,14 @@
 //! Tests what only Rust's handlers can do. The Python and Node.js tests cover the rest of the worker.
 
 use std::future::pending;
+use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use felix_client::{ActiveJob, JobFailed};
 use felix_e2e::Home;
 use felix_e2e::cluster::{Outcome, PATIENCE};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 async fn handle(job: ActiveJob) -> Result<(), JobFailed> {
@@ -51,5 +53,39 @@ async fn each_way_to_fail_leaves_its_reason_and_frees_the_slot() -> Outcome {
         assert!(letter.reason.contains(reason), "{letter:?}");
     }
     assert!(reported.try_iter().filter(|is_overdue| *is_overdue).count() >= 5);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_handler_hears_of_the_stop_and_hooks_that_panic_change_nothing() -> Outcome {
+    let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?;
+    let node = home.start().await?;
+    let client = node.client().await?;
+    client.publish("orders", "long").await?;
+    let group = client.group("orders", "g")?;
+    let started = Arc::new(Notify::new());
+    let (note, notes) = channel();
+    let hook = |name: &'static str| {
+        let (note, started) = (note.clone(), Arc::clone(&started));
+        move |_: &ActiveJob| {
+            note.send(name).unwrap_or_default();
+            started.notify_one();
+            panic!("a broken hook");
+        }
+    };
+    let worker = client
+        .worker("w")
+        .serve(&group, async |job: ActiveJob| {
+            job.stopping().await;
+            Err(JobFailed::retry_in(Duration::ZERO, "stopping"))
+        })
+        .before_attempt(hook("before"))
+        .after_attempt(hook("after"))
+        .grace(PATIENCE * 2);
+    timeout(PATIENCE, Box::pin(worker.run_until(started.notified()))).await??;
+
+    assert_eq!(notes.try_iter().collect::<Vec<_>>(), ["before", "after"]);
+    let mut next = group.worker("next").await?;
+    assert_eq!(timeout(PATIENCE, next.next()).await??.attempts, 1);
     Ok(())
 }

@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use felix_wire::Code;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 
+use super::consumer::is_set;
 use super::contention::Contention;
 use super::retry::settled;
+use super::time_limit::Stopwatch;
 use super::{AfterFailure, Claim, Group, GroupRecord, Job, Origin};
 use crate::error::SettleFailed;
 
@@ -37,6 +39,7 @@ struct ActiveState {
     /// `None` once the job is settled, or is being settled.
     job: Option<Job>,
     cancelled_by: Option<Cancelled>,
+    stopwatch: Stopwatch,
     has_conflicted: bool,
     /// The job's transaction met a conflict, and has not begun to run again.
     awaits_rerun: bool,
@@ -62,6 +65,8 @@ pub(super) struct Served {
     pub(super) group: Group,
     /// The name under which the worker holds its claims.
     pub(super) worker: String,
+    pub(super) visibility: Duration,
+    pub(super) stopping: watch::Sender<bool>,
     pub(super) contention: Contention,
     pub(super) slots_taken: AtomicUsize,
     pub(super) slot_freed: Arc<Notify>,
@@ -128,6 +133,18 @@ impl ActiveJob {
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.state.lock().cancelled_by.is_some()
+    }
+
+    /// Whether the worker is stopping, so that its [grace period](crate::JobRunner::grace) has begun. A handler that
+    /// cannot finish in time may give the job back with [`release`](Self::release).
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        *self.0.served.stopping.borrow()
+    }
+
+    /// Waits until the worker [is stopping](Self::is_stopping). Cancel-safe.
+    pub async fn stopping(&self) {
+        is_set(&mut self.0.served.stopping.subscribe()).await;
     }
 
     /// Whether it was the time limit that cancelled this attempt.
@@ -215,6 +232,18 @@ impl ActiveJob {
         let mut state = self.0.state.lock();
         state.awaits_rerun = false;
         state.rerun_turn = turn.filter(|_| state.job.is_some());
+    }
+
+    pub(super) fn visibility(&self) -> Duration {
+        self.0.served.visibility
+    }
+
+    pub(super) fn stopwatch(&self) -> Stopwatch {
+        self.0.state.lock().stopwatch
+    }
+
+    pub(super) fn set_stopwatch(&self, stopwatch: Stopwatch) {
+        self.0.state.lock().stopwatch = stopwatch;
     }
 
     pub(super) fn is_slot_kept(&self) -> bool {

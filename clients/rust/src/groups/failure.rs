@@ -31,7 +31,8 @@ impl JobFailed {
     }
 
     /// Runs the job again after `delay` (at most twelve hours) instead of the policy's backoff. The attempt counts, so
-    /// after the last one the job becomes a dead letter.
+    /// after the last one the job becomes a dead letter. But while the worker [is stopping](ActiveJob::is_stopping), a
+    /// delay of zero gives the job back without counting the attempt.
     pub fn retry_in(delay: Duration, reason: impl Display) -> Self {
         Self {
             wish: Wish::Retry(Some(delay)),
@@ -70,7 +71,8 @@ pub enum JobFate {
     Retry(Duration),
     /// The job is a dead letter.
     DeadLetter,
-    /// The job was given back, and the attempt does not count. Its transaction kept conflicting, or met a quota.
+    /// The job was given back, and the attempt does not count. Its transaction kept conflicting or met a quota, or its
+    /// handler asked for an immediate retry while the worker was stopping.
     Released,
     /// The handler had already settled the job.
     Settled,
@@ -98,7 +100,10 @@ impl Display for FailedAttempt {
         match &self.fate {
             JobFate::Retry(delay) => write!(f, "the job runs again in {delay:?}"),
             JobFate::DeadLetter => write!(f, "the job is now a dead letter"),
-            JobFate::Released => write!(f, "it met conflicts or a quota, so it does not count"),
+            JobFate::Released => write!(
+                f,
+                "it met conflicts, a quota or a shutdown, so it does not count"
+            ),
             JobFate::Settled => write!(f, "its handler had already settled the job"),
             JobFate::Unknown(failed) => write!(f, "the job may run again, because {failed}"),
         }

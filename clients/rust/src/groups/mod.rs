@@ -10,6 +10,7 @@ mod consumer;
 mod contention;
 mod counts;
 mod delivery;
+mod emptying;
 mod failure;
 mod job;
 mod letter_search;
@@ -25,6 +26,7 @@ mod settings;
 mod settle;
 mod sources;
 mod supervisor;
+mod time_limit;
 mod types;
 mod worker;
 

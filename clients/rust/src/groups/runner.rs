@@ -10,8 +10,10 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
-use super::sources::{Claimed, Route, Sources, emptied};
-use super::supervisor::{FaultCheck, Handling, Supervisor};
+use super::emptying::Emptying;
+use super::sources::{Claimed, Route, Sources};
+use super::supervisor::{CLEANUP, FaultCheck, Handling, Supervisor};
+use super::time_limit::Probe;
 use super::worker::GRACE;
 use super::{ActiveJob, FailedAttempt, Group, JobFailed, KeyOrder, WorkerOptions, terminated};
 use crate::client::Client;
@@ -135,8 +137,11 @@ impl JobRunner {
     }
 
     /// Fails an attempt that takes longer than `limit`, and cancels its handler. By default there is no limit.
+    ///
+    /// The time counts from the handler's start to its return, without the commit of a transaction that acknowledges the
+    /// job. While something blocks the runtime, at most a tenth of the limit passes.
     pub fn timeout(mut self, limit: Duration) -> Self {
-        self.supervisor.timeout = Some(limit);
+        self.supervisor.time_limit.limit = Some(limit);
         self
     }
 
@@ -149,6 +154,18 @@ impl JobRunner {
     /// See [`WorkerOptions::visibility`].
     pub fn visibility(mut self, visibility: Duration) -> Self {
         self.visibility = Some(visibility);
+        self
+    }
+
+    /// Calls `hook` before each handler, in its task. It must not block, and its panic does not fail the job.
+    pub fn before_attempt(mut self, hook: impl Fn(&ActiveJob) + Send + Sync + 'static) -> Self {
+        self.supervisor.before_attempt = Some(Arc::new(hook));
+        self
+    }
+
+    /// Like [`before_attempt`](Self::before_attempt), once the handler has returned, panicked or been cancelled.
+    pub fn after_attempt(mut self, hook: impl Fn(&ActiveJob) + Send + Sync + 'static) -> Self {
+        self.supervisor.after_attempt = Some(Arc::new(hook));
         self
     }
 
@@ -171,9 +188,22 @@ impl JobRunner {
         self
     }
 
-    /// Retries failed jobs at once, whatever the policy or the handler asks for. This is meant for tests.
+    /// Retries failed jobs at once, whatever the policy or the handler asks for. With
+    /// [`until_empty`](Self::until_empty), it also runs delayed jobs early, soonest first. This is meant for tests.
     pub fn skip_delays(mut self) -> Self {
         self.supervisor.skips_delays = true;
+        self
+    }
+
+    /// Declares that the handlers run in Python or Node.js, which calls [`ActiveJob::start_time`]. `probe` waits until
+    /// the interpreter is responsive, and gives `false` once it has been silent for the given time.
+    #[doc(hidden)]
+    pub fn hosted<F>(mut self, probe: impl Fn(Duration) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = bool> + Send + 'static,
+    {
+        let probe: Probe = Box::new(move |patience| Box::pin(probe(patience)));
+        self.supervisor.time_limit.probe = Some(probe);
         self
     }
 
@@ -199,7 +229,7 @@ impl JobRunner {
     }
 
     /// Runs jobs until `stop`. Handlers that then outlast the [grace period](Self::grace) are cancelled, and those
-    /// attempts do not count.
+    /// attempts do not count. Work that [keeps its slot](ActiveJob::keep_slot) gets three more seconds to clean up.
     ///
     /// # Errors
     /// [`CallFailed`] with the code `invalid_request` for a bad option. Also when the worker cannot join a group, or a
@@ -215,6 +245,7 @@ impl JobRunner {
             options.handler_acks = self.supervisor.handler_acks.is_some();
             groups.push(options.group.clone());
         }
+        let mut emptying = Emptying::new(groups, &self.supervisor);
         let supervisor = Arc::new(self.supervisor);
         let mut stop = pin!(stop);
         let joining = async {
@@ -239,7 +270,7 @@ impl JobRunner {
                     Ok(Ok(())) | Err(_) => continue,
                 },
                 claimed = sources.next() => claimed,
-                empty = async { Box::pin(emptied(&groups)).await }, if may_be_empty => break empty,
+                empty = async { Box::pin(emptying.emptied()).await }, if may_be_empty => break empty,
             };
             let Claimed { slots, handler } = match claimed {
                 Ok(claimed) => claimed,
@@ -252,11 +283,12 @@ impl JobRunner {
             // Yield so that quick handlers can finish, and the next poll can claim more jobs at once.
             yield_now().await;
         };
+        sources.announce_stop();
         // Wait for the running jobs. Unless a group shares its shards, this worker keeps each shard until its jobs end.
         let _ = timeout(self.grace, drain(&mut attempts)).await;
         abandon.send_replace(true);
         let closing = async {
-            drain(&mut attempts).await;
+            let _ = tokio::join!(drain(&mut attempts), timeout(CLEANUP, sources.vacated()));
             sources.close().await;
         };
         let _ = timeout(SETTLE_TIMEOUT, closing).await;
@@ -271,7 +303,7 @@ impl JobRunner {
         if self.concurrency == 0 {
             return invalid("concurrency must be at least 1");
         }
-        if self.supervisor.timeout == Some(Duration::ZERO) {
+        if self.supervisor.time_limit.limit == Some(Duration::ZERO) {
             return invalid("the timeout of a job must be above 0; leave it out for no limit");
         }
         let mut seen: Vec<&Group> = Vec::new();

@@ -4,21 +4,16 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
-use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::active::Served;
 use super::contention::Contention;
 use super::priority::Priority;
 use super::supervisor::Handler;
-use super::{Group, JobSlot, Worker, WorkerOptions};
-use crate::error::{CallFailed, Retry};
-
-/// How often an idle worker that runs until its groups are empty looks at them.
-const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+use super::{JobSlot, Worker, WorkerOptions};
+use crate::error::CallFailed;
 
 /// A group to serve.
 pub(super) struct Route {
@@ -59,6 +54,8 @@ impl Sources {
             let served = Arc::new(Served {
                 group: route.options.group.clone(),
                 worker: route.options.name.clone(),
+                visibility: route.options.visibility,
+                stopping: watch::Sender::new(false),
                 contention: Contention::new(concurrency),
                 slots_taken: AtomicUsize::new(0),
                 slot_freed: Arc::clone(&slot_freed),
@@ -150,6 +147,20 @@ impl Sources {
         }
     }
 
+    /// Tells the running handlers that the worker is stopping.
+    pub(super) fn announce_stop(&self) {
+        for source in &self.sources {
+            source.served.stopping.send_replace(true);
+        }
+    }
+
+    /// Waits until every slot is free.
+    pub(super) async fn vacated(&mut self) {
+        while self.sources.iter().any(|source| source.slots_taken() > 0) {
+            self.slot_freed.notified().await;
+        }
+    }
+
     pub(super) async fn close(self) {
         let workers = self.sources.into_iter().map(|source| source.worker);
         let closing: JoinSet<()> = workers.map(Worker::close).collect();
@@ -167,40 +178,4 @@ impl Source {
         let limit = self.served.contention.limit();
         limit.saturating_sub(self.slots_taken())
     }
-}
-
-/// Waits until every job of these groups is finished or a dead letter.
-pub(super) async fn emptied(groups: &[Group]) -> Result<(), CallFailed> {
-    loop {
-        match are_empty(groups).await {
-            Ok(true) => return Ok(()),
-            Err(failed) if failed.retry() == Retry::Fatal => return Err(failed),
-            Ok(false) | Err(_) => sleep(EMPTY_CHECK_INTERVAL).await,
-        }
-    }
-}
-
-/// A worker that may not schedule records cannot see them.
-async fn has_due_records(group: &Group, shard: u32) -> Result<bool, CallFailed> {
-    let schedules = group.client.schedule(group.names().stream())?;
-    match schedules.has_due_on(shard).await {
-        Err(failed) if failed.retry() == Retry::Fatal => Ok(false),
-        asked => asked,
-    }
-}
-
-async fn are_empty(groups: &[Group]) -> Result<bool, CallFailed> {
-    for group in groups {
-        for shard in 0..group.shards().await? {
-            // Look here first, because a record leaves the schedules only once it is in the stream.
-            if has_due_records(group, shard).await? {
-                return Ok(false);
-            }
-            let standing = group.describe(shard).await?;
-            if standing.lag > 0 || standing.in_flight > 0 || standing.owed > 0 {
-                return Ok(false);
-            }
-        }
-    }
-    Ok(true)
 }

@@ -1,23 +1,30 @@
 //! Watches over one attempt: starts its handler, enforces the time limit, settles the job and reports a failure.
 
 use std::fmt;
-use std::future::pending;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::active::{Cancelled, Remaining};
 use super::consumer::is_set;
 use super::failure::Wish;
+use super::time_limit::{Expiry, TimeLimit};
 use super::{ActiveJob, AfterFailure, FailedAttempt, Job, JobFailed, JobFate, JobSlot};
 use crate::error::{CallFailed, SettleFailed};
 
 /// How long a cancelled handler may take to stop before it is reported.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
+
+/// How long a stopping worker waits for cancelled handlers. With the default grace period, this stays below the 30 s
+/// after which Kubernetes kills a process.
+pub(super) const CLEANUP: Duration = Duration::from_secs(3);
+
+const CLEANUP_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) type Handling = Pin<Box<dyn Future<Output = Result<(), JobFailed>> + Send>>;
 pub(super) type Handler = Arc<dyn Fn(ActiveJob) -> Handling + Send + Sync>;
@@ -28,13 +35,15 @@ pub(crate) type FaultCheck = Box<dyn Fn() -> Option<CallFailed> + Send + Sync>;
 /// The rules for every attempt of one worker.
 #[derive(Default)]
 pub(super) struct Supervisor {
-    pub(super) timeout: Option<Duration>,
+    pub(super) time_limit: TimeLimit,
     pub(super) skips_delays: bool,
     /// Whether a slot stays taken until the broker has the result. The next job of the same key is available only then,
     /// and must not lose the slot to a less urgent group.
     pub(super) settles_in_slot: bool,
     /// Set if each handler acknowledges its own job, in a transaction.
     pub(super) handler_acks: Option<FaultCheck>,
+    pub(super) before_attempt: Option<Hook<ActiveJob>>,
+    pub(super) after_attempt: Option<Hook<ActiveJob>>,
     pub(super) on_failure: Option<Hook<FailedAttempt>>,
     pub(super) on_stuck: Option<Hook<ActiveJob>>,
 }
@@ -44,6 +53,9 @@ struct Running {
     task: JoinHandle<Result<(), JobFailed>>,
     job: ActiveJob,
 }
+
+/// Calls the hook `after_attempt` when it is dropped, so also after a panic or a cancellation.
+struct AfterAttempt<'a>(&'a Supervisor, &'a ActiveJob);
 
 impl Supervisor {
     /// Runs the attempt to its end, or until `abandoned` is set. An error means that the worker must stop.
@@ -55,29 +67,21 @@ impl Supervisor {
     ) -> Result<(), CallFailed> {
         let job = slot.job().clone();
         let settling_slot = self.settles_in_slot.then(|| slot.clone());
-        let task = tokio::spawn(async move {
-            let handled = handler(slot.job().clone()).await;
-            drop(slot);
-            handled
-        });
+        let task = tokio::spawn(Arc::clone(&self).handle(slot, handler));
         let mut running = Running { task, job };
         // The rare calls are boxed to keep this task small.
         let handled = tokio::select! {
             biased;
             ended = &mut running.task => ended.unwrap_or_else(|panic| Err(panic.into())),
-            limit = self.time_limit() => {
-                let remaining = running.cancel(Cancelled::TimeLimit);
+            expiry = self.time_limit.expiry(&running.job) => {
                 // From now on only the handler keeps the slot, which shows whether it is stuck.
                 drop(settling_slot);
-                self.watch_for_stuck(running.job.clone());
-                let reason = format!("the handler ran longer than its time limit of {limit:?}");
-                Box::pin(self.fail(&running.job, remaining, reason.into())).await;
+                Box::pin(self.expire(&running, expiry)).await;
                 return Ok(());
             }
             () = is_set(&mut abandoned) => {
-                let remaining = running.cancel(Cancelled::Shutdown);
-                let _ = (&mut running.task).await;
-                Box::pin(release(remaining)).await;
+                drop(settling_slot);
+                Box::pin(running.give_back()).await;
                 return Ok(());
             }
         };
@@ -94,12 +98,24 @@ impl Supervisor {
         Ok(())
     }
 
-    async fn time_limit(&self) -> Duration {
-        let Some(limit) = self.timeout else {
-            return pending().await;
+    async fn handle(self: Arc<Self>, slot: JobSlot, handler: Handler) -> Result<(), JobFailed> {
+        let job = slot.job();
+        call_hook("before_attempt", self.before_attempt.as_ref(), job);
+        let _after = AfterAttempt(&self, job);
+        if self.time_limit.probe.is_none() {
+            job.start_time();
+        }
+        handler(job.clone()).await
+    }
+
+    async fn expire(&self, running: &Running, expiry: Expiry) {
+        let Expiry::Exceeded(limit) = expiry else {
+            return running.give_back().await;
         };
-        sleep(limit).await;
-        limit
+        let remaining = running.cancel(Cancelled::TimeLimit);
+        self.watch_for_stuck(running.job.clone());
+        let reason = format!("the handler ran longer than its time limit of {limit:?}");
+        self.fail(&running.job, remaining, reason.into()).await;
     }
 
     async fn finish(&self, job: &ActiveJob, remaining: Remaining) {
@@ -115,9 +131,13 @@ impl Supervisor {
     }
 
     async fn fail(&self, job: &ActiveJob, remaining: Remaining, failed: JobFailed) {
+        let yields = failed.wish == Wish::Retry(Some(Duration::ZERO)) && job.is_stopping();
         let fate = match remaining {
             Remaining::Nothing => Ok(JobFate::Settled),
             Remaining::Conflicted(held) if failed.wish == Wish::Retry(None) => {
+                held.release().await.map(|()| JobFate::Released)
+            }
+            Remaining::Conflicted(held) | Remaining::Unsettled(held) if yields => {
                 held.release().await.map(|()| JobFate::Released)
             }
             Remaining::Conflicted(held) | Remaining::Unsettled(held) => {
@@ -148,9 +168,7 @@ impl Supervisor {
         let stream = job.stream();
         let group = job.group().name();
         tracing::warn!(stream, group, reason = failure.reason.as_str(), "{failure}");
-        if let Some(hook) = &self.on_failure {
-            hook(&failure);
-        }
+        call_hook("on_failure", self.on_failure.as_ref(), &failure);
     }
 
     fn watch_for_stuck(&self, job: ActiveJob) {
@@ -159,11 +177,17 @@ impl Supervisor {
             sleep(STUCK_AFTER).await;
             if job.is_slot_kept() {
                 tracing::warn!("{job} has not stopped at its time limit, and keeps its slot");
-                if let Some(hook) = hook {
-                    hook(&job);
-                }
+                call_hook("on_stuck", hook.as_ref(), &job);
             }
         });
+    }
+}
+
+fn call_hook<T>(name: &str, hook: Option<&Hook<T>>, argument: &T) {
+    if let Some(hook) = hook
+        && catch_unwind(AssertUnwindSafe(|| hook(argument))).is_err()
+    {
+        tracing::warn!("the hook {name} panicked");
     }
 }
 
@@ -181,6 +205,24 @@ impl Running {
         self.task.abort();
         remaining
     }
+
+    /// Cancels the handler, and releases the job once it has cleaned up. The next attempt then finds its checkpoint.
+    async fn give_back(&self) {
+        let remaining = self.cancel(Cancelled::Shutdown);
+        let deadline = Instant::now() + CLEANUP;
+        while self.job.is_slot_kept() && Instant::now() < deadline {
+            sleep(CLEANUP_CHECK_INTERVAL).await;
+        }
+        release(remaining).await;
+    }
+}
+
+impl Drop for AfterAttempt<'_> {
+    fn drop(&mut self) {
+        let Self(supervisor, job) = *self;
+        job.stop_time();
+        call_hook("after_attempt", supervisor.after_attempt.as_ref(), job);
+    }
 }
 
 impl Drop for Running {
@@ -195,7 +237,7 @@ impl Drop for Running {
 impl fmt::Debug for Supervisor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Supervisor")
-            .field("timeout", &self.timeout)
+            .field("timeout", &self.time_limit.limit)
             .finish_non_exhaustive()
     }
 }

@@ -27,7 +27,11 @@ impl JobRunner {
         let handle = move |job: ActiveJob| {
             let queue = served.clone();
             let handling = handler(job.clone());
-            async move { queue.store_result(&job, handling.await?).await }
+            async move {
+                let result = handling.await?;
+                job.stop_time();
+                queue.store_result(&job, result).await
+            }
         };
         let runner = self.before_start(queue.clone().prepare_worker());
         match weight {

@@ -324,11 +324,13 @@ impl Transaction {
             let why = "the worker has cancelled this attempt at the job".to_owned();
             return Err(TransactionFailed::ClaimLost(why));
         }
+        // The commit has its own deadline, and a slow broker is not the handler's fault.
+        let _pause = job.as_ref().map(ActiveJob::pause_time);
         let (conditions, bounds) = (writes.conditions(), writes.bounds());
         if let Err(failed) = self.send(writes).await {
             return Err(Box::pin(self.validate(failed, conditions, &bounds)).await);
         }
-        if let Some(job) = job {
+        if let Some(job) = &job {
             job.note_committed();
         }
         Ok(())
