@@ -71,7 +71,7 @@ async def test_an_event_loop_that_hangs_fails_the_job_that_began_and_gives_back_
 
 def test_a_handler_that_has_returned_is_not_too_late_although_the_broker_is_slow(single, monkeypatch):
     monkeypatch.setenv("HOME", single.environment["HOME"])
-    failures, timers = [], []
+    timers = []
 
     def stall_the_broker(*_):
         stall = contextlib.ExitStack()
@@ -82,12 +82,12 @@ def test_a_handler_that_has_returned_is_not_too_late_although_the_broker_is_slow
     with felix.connect() as client:
         queue = client.queue("jobs", create=True)
         queue.add("x")
-        queue.worker(stall_the_broker, timeout=1, on_failure=failures.append).run_until_empty()
+        queue.worker(stall_the_broker, timeout=1).run_until_empty(raise_errors=True)
         worker = client.group("jobs", "g").transactional_worker
-        worker(stall_the_broker, job_timeout=1, on_failure=failures.append).run_until_empty()
+        worker(stall_the_broker, job_timeout=1).run_until_empty(raise_errors=True)
     for timer in timers:
         timer.join()
-    assert failures == []
+    assert len(timers) == 2
 
 
 @pytest.mark.parametrize("kind", LIMITS)
