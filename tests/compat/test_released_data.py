@@ -44,6 +44,22 @@ def test_released_data_reads_the_same_at_the_first_and_the_second_start(release,
                 await_migrated_rules(client)
 
 
+def test_an_upgraded_single_node_with_an_empty_directory_waits_for_its_data(tmp_path):
+    written = unpack(SINGLE_NODE.folder / "data.tar.gz", tmp_path / "node")
+    directory = tmp_path / "node/broker"
+    real = directory.rename(tmp_path / "real")
+    clock = faketime.clock_at(written + HOUR)
+    with Cluster(tmp_path, 1, variables=clock) as cluster:
+        cluster.environment |= clock
+        assert cluster.attempt("pub", "orders", "lost", timeout="2s").returncode != 0
+        assert "adopt" in cluster.attempt("doctor").stdout
+        cluster.stop_all()
+    shutil.rmtree(directory)
+    real.rename(directory)
+    with serving(tmp_path, written + 2 * HOUR) as client:
+        assert differences(client, SINGLE_NODE) == []
+
+
 def test_a_recurring_schedule_without_a_recorded_owner_keeps_running(start, tmp_path):
     """The second release recorded no owners. Its schedule is due on leap days, so the test asks for a run."""
     clock = faketime.clock_at(unpack(CLUSTER.folder / "data.tar.gz", tmp_path / "node") + HOUR)

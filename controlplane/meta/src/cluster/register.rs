@@ -67,6 +67,17 @@ impl Catalogue {
     }
 }
 
+impl Catalogue {
+    /// Whether the streams may have records on a disk whose broker has not registered yet. That is so after a restore,
+    /// and after the upgrade of a single node, because earlier releases served one without registering it.
+    #[must_use]
+    pub fn awaits_stored_data(&self) -> bool {
+        // A ledger that this release began has had a retention of audit rows since its first entry.
+        let is_upgraded = self.audit_retention.seconds.is_none();
+        self.cluster.awaits_restored_data() || (is_upgraded && !self.cluster.is_formed())
+    }
+}
+
 impl Cluster {
     /// Refuses a newcomer whose logs are not this cluster's. Every unreplicated log begins in generation 0, so
     /// replication would take its records for a copy of the leader's. A broker that was a member before either has a

@@ -76,8 +76,7 @@ pub(in crate::server) async fn join(
     let id = remembered_id(disk, &id_file, replicas.fingerprint());
     let has_joined = id.is_some() && follower.current().cluster().is_formed();
     // A broker that expects no others founds its cluster even without a record, unless the records are elsewhere.
-    let founds_alone =
-        config.peer_listen.is_none() && !follower.current().cluster().awaits_restored_data();
+    let founds_alone = config.peer_listen.is_none() && !follower.current().awaits_stored_data();
     let spec = BrokerSpec {
         restored_share: restored_share(disk, root, has_joined)?,
         node_id,
