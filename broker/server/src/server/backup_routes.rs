@@ -249,8 +249,7 @@ impl ShardCopier {
         let shared = Arc::clone(&self.0);
         let sending = felix_process::http::send_archive(staging, move |to| async move {
             let copying = super::shard_copy::copy_shard(&shared, &resource, shard, until, to);
-            let copied = Box::pin(copying).await;
-            copied.map(|copied| copied.map_or(0, |copied| copied.bytes))
+            Box::pin(copying).await.map(drop)
         });
         match Box::pin(sending).await {
             Ok(Ok(archive)) => archive,

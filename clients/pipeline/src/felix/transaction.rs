@@ -9,7 +9,6 @@ use felix_client::raw::transactions::{
 };
 use felix_client::raw::{List, Raw, RawError, ShardsOf, Text};
 use felix_client::{CallFailed, PublishFailed};
-use felix_model::Remedy;
 use felix_model::transaction::set_transactional;
 use felix_model::{ProducerId, ProducerStamp};
 use futures_util::future::{BoxFuture, join_all};
@@ -243,14 +242,10 @@ impl StreamProducer {
     }
 
     fn init_failure(&self, error: CallFailed) -> Failure {
-        let is_unsupported = matches!(error, CallFailed::Unsupported { .. });
         let failure = unavailable(error).during(format_args!("transactional id {}", self.id));
         let advice = match failure.code.as_str() {
             "forbidden" => format!("grant transaction.use on the ids {}/*", self.group.name),
             "invalid_request" => "use a shorter `group`".to_owned(),
-            code if is_unsupported || ["feature_not_enabled", "unknown_kind"].contains(&code) => {
-                format!("exactly_once needs transactions; {}", Remedy::Finalize)
-            }
             _ => return failure,
         };
         Failure::rejected(&failure.code, format!("{}; {advice}", failure.message))

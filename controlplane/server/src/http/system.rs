@@ -141,9 +141,7 @@ pub(crate) async fn backup_archive(
     let sending = felix_process::http::send_archive(&staging, move |to| async move {
         let to = to.join("controlplane");
         let copied = transfer::copy_live(&app.authority, &app.config.cluster_id, &to).await;
-        copied
-            .map(|copied| copied.bytes)
-            .map_err(|failed| failed.to_string())
+        copied.map(drop).map_err(|failed| failed.to_string())
     });
     let sent = Box::pin(sending)
         .await

@@ -1,7 +1,6 @@
 //! ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848): groups whose partitions the broker assigns.
 
 use std::sync::Arc;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -10,7 +9,6 @@ use felix_client::raw::{
     ConsumerDescribe, ConsumerGroup, ConsumerHeartbeat, ConsumerHeld, ConsumerMember,
     ConsumerTopic, List, PatternHeartbeat, StreamName, Text,
 };
-use felix_model::Remedy;
 use kafka_protocol::messages::consumer_group_describe_response::{
     Assignment as Shown, DescribedGroup, Member, TopicPartitions as ShownPartitions,
 };
@@ -31,10 +29,6 @@ use crate::wire::codes::{
     COORDINATOR_NOT_AVAILABLE, GROUP_ID_NOT_FOUND, INVALID_REGULAR_EXPRESSION, INVALID_REQUEST,
     NONE, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID,
 };
-
-/// The error message for a subscription by pattern, while some brokers cannot store it.
-static NO_PATTERNS: LazyLock<String> =
-    LazyLock::new(|| format!("topic patterns are not enabled; {}", Remedy::Finalize));
 
 pub(in super::super) const HIDDEN_TOPIC: &str =
     "a member of the group reads a topic that you may not see";
@@ -72,9 +66,6 @@ pub(in super::super) async fn heartbeat(
             refused(UNKNOWN_MEMBER_ID, None)
         }
         Ok(held) => answer(&context, &request, &held).await,
-        Err(INVALID_REGULAR_EXPRESSION) => {
-            refused(INVALID_REGULAR_EXPRESSION, Some(NO_PATTERNS.as_str()))
-        }
         Err(error) => refused(error, None),
     }
 }
@@ -87,21 +78,9 @@ async fn send(
 ) -> Result<ConsumerHeld, i16> {
     let group = heartbeat.group.clone();
     if let Some(pattern) = pattern {
-        let is_empty = pattern.as_str().is_empty();
-        let heartbeat = Box::new(heartbeat.clone());
-        match call(
-            context,
-            &group,
-            PatternHeartbeat { pattern, heartbeat },
-            Duration::ZERO,
-        )
-        .await
-        {
-            // The broker does not support patterns. Members that subscribe by name send an empty one.
-            Err(INVALID_REQUEST) if is_empty => {}
-            Err(INVALID_REQUEST) => return Err(INVALID_REGULAR_EXPRESSION),
-            held => return held,
-        }
+        let heartbeat = Box::new(heartbeat);
+        let request = PatternHeartbeat { pattern, heartbeat };
+        return call(context, &group, request, Duration::ZERO).await;
     }
     call(context, &group, heartbeat, Duration::ZERO).await
 }

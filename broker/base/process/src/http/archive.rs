@@ -9,8 +9,6 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::{Semaphore, mpsc};
 
-/// The response header with the archive's approximate size. Older releases use it to size their uploads.
-const SIZE_HEADER: &str = "x-felix-log-bytes";
 const CHUNK_BYTES: usize = 256 * 1024;
 /// A download that stalls for this long is cancelled, because other downloads may be waiting for its slot. It is longer
 /// than a backup waits for its store.
@@ -20,7 +18,6 @@ const STALL_TIME: Duration = Duration::from_secs(20 * 60);
 static COPIES: Semaphore = Semaphore::const_new(2);
 
 /// Runs `copy` into a new directory inside `staging`, sends that directory as a tar archive, and then removes it.
-/// `copy` returns the approximate size.
 ///
 /// # Errors
 /// The directory cannot be made, or `copy` fails.
@@ -29,7 +26,7 @@ pub async fn send_archive<F, E>(
     copy: impl FnOnce(PathBuf) -> F,
 ) -> io::Result<Result<Response, E>>
 where
-    F: Future<Output = Result<u64, E>> + Send + 'static,
+    F: Future<Output = Result<(), E>> + Send + 'static,
     E: Send + 'static,
 {
     let turn = COPIES.acquire().await.map_err(io::Error::other)?;
@@ -37,8 +34,8 @@ where
     let copying = copy(directory.path().to_owned());
     // A copy cannot be cancelled, so its task keeps the directory even if the caller hangs up.
     let copied = tokio::spawn(async move { (copying.await, directory, turn) });
-    let (bytes, directory, turn) = copied.await?;
-    Ok(bytes.map(|bytes| {
+    let (copied, directory, turn) = copied.await?;
+    Ok(copied.map(|()| {
         let (sender, mut receiver) = mpsc::channel(4);
         let packing = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -52,8 +49,7 @@ where
             stream::poll_fn(move |context| receiver.poll_recv(context).map(|chunk| chunk.map(Ok)));
         // An error aborts the response, so that a partial archive is never mistaken for a complete one.
         let end = stream::once(async { packing.await?.map(|()| Bytes::new()) });
-        let body = Body::from_stream(chunks.chain(end));
-        ([(SIZE_HEADER, bytes.to_string())], body).into_response()
+        Body::from_stream(chunks.chain(end)).into_response()
     }))
 }
 

@@ -70,7 +70,7 @@ async fn ledger(State(host): State<Arc<Host>>, caller: Caller) -> Result<Respons
             .timeout(Duration::from_secs(3600));
         send(request.bearer_auth(caller.token)).await?;
         fs::write(to.join(TENANT), tenant)?;
-        Ok::<_, Failure>(0)
+        Ok::<_, Failure>(())
     })
     .await?
 }
