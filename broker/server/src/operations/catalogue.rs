@@ -134,7 +134,7 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
         timestamps: record.timestamps,
         retention_covers_commits: record.retention_covers_commits,
         compaction: record.compaction(),
-        may_leave_native_stubs: !catalogue
+        is_finalized: !catalogue
             .cluster()
             .awaits_finalize(felix_meta::SAFE_DEFAULTS),
         retention_held_until: match record.restoring {

@@ -97,6 +97,8 @@ pub(super) enum Reading {
         group: GroupId,
         burials: Vec<PendingDeadLetter>,
     },
+    /// The first records of a group's backlog at or above an offset.
+    Backlog { group: GroupId, from: u64 },
     /// Dead letters, for a listing.
     DeadLetters {
         ticket: Ticket,
@@ -177,6 +179,7 @@ pub(super) struct Core {
     pub(super) crowded: bool,
     /// Whether new dead letters are postponed, because the disk has no room for the record copies that they store.
     pub(super) are_dead_letters_paused: bool,
+    pub(super) are_backlogs_allowed: bool,
     /// The total size of all groups' last errors.
     pub(super) error_bytes: usize,
     /// The total size of the reasons of all groups' dead letters.
@@ -215,6 +218,7 @@ impl Core {
             open: 0,
             crowded: false,
             are_dead_letters_paused: false,
+            are_backlogs_allowed: false,
             error_bytes: 0,
             reason_bytes: 0,
             skipped: Vec::new(),
@@ -351,6 +355,10 @@ impl Core {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.renewed_by = caller.and_then(|caller| caller.member.clone());
         }
+    }
+
+    pub(super) fn leases(&self) -> impl Iterator<Item = &Lease> {
+        self.leases.values()
     }
 
     pub(super) fn lease_of(&self, id: LeaseId) -> Option<&Lease> {

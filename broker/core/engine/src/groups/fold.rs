@@ -4,17 +4,18 @@
 //! ```text
 //!   0         position                    next                     tail
 //!   |  finished  |  finished, except the    |  never handed out       |
-//!   |            |  open records: owed,     |  (acks from before a    |
-//!   |            |  resting or claimed      |   restart may lie here) |
+//!   |            |  backlog and the open    |  (acks from before a    |
+//!   |            |  records                 |   restart may lie here) |
 //! ```
 //!
-//! Finished records are not stored. A record is finished if it was handed out and is no longer open.
+//! Finished records are not stored. A record below `next` is finished unless it is open or in the backlog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use felix_model::{ProducerId, RetryPolicy, TimeMs};
 
+use super::backlog::Backlog;
 use super::core::LeaseId;
 use super::io::ReadId;
 use super::job_notes::JobNotes;
@@ -47,6 +48,7 @@ pub(super) struct Fold {
     pub(super) settings: Option<ShardSettings>,
     /// The unfinished records of each key, for claims that are ordered by key.
     pub(super) order: KeyOrder,
+    pub(super) backlog: Backlog,
     /// How many jobs started at each recent time. Tracked only while the group has a rate limit.
     pub(super) starts: BTreeMap<u64, u64>,
     /// The stored permits by shard. Shard 0 has those of all other shards, and each other shard only its own.
@@ -63,6 +65,8 @@ pub(super) struct Open {
     pub(super) state: Phase,
     /// When this leader first saw the latest delivery claimed, by the wall clock. It is not stored.
     pub(super) claimed_at: Option<TimeMs>,
+    /// How many of the latest attempts ended without an answer. It is not stored.
+    pub(super) unanswered: u32,
 }
 
 /// The state of an unfinished record. Only `Resting` (delayed) and `Reserved` survive a restart. The other states
@@ -99,6 +103,7 @@ impl Open {
             kept: None,
             state: Phase::Owed,
             claimed_at: None,
+            unanswered: 0,
         }
     }
 }
@@ -107,15 +112,15 @@ impl Fold {
     /// The offset below which every record is finished.
     pub(super) fn position(&self) -> u64 {
         let next = self.ahead.end_of(self.next).unwrap_or(self.next);
-        match self.open.first_key_value() {
-            Some((&first, _)) => first.min(next),
-            None => next,
-        }
+        let open = self.open.keys().next().copied();
+        open.into_iter()
+            .chain(self.backlog.first())
+            .fold(next, u64::min)
     }
 
-    /// Whether a record was handed out or finished, so that no poll will take it as a new one.
+    /// Whether a record is open or finished.
     pub(super) fn has_passed(&self, offset: u64) -> bool {
-        offset < self.next || self.ahead.contains(offset)
+        (offset < self.next && !self.backlog.contains(offset)) || self.ahead.contains(offset)
     }
 
     /// Applies a change that is, or will be, at offset `group_log` of the group log, with the timestamp `at`.
@@ -143,13 +148,20 @@ impl Fold {
                 }
                 self.pass(*next);
             }
-            Change::Queued { next, runs, keys } => {
+            Change::Queued {
+                next,
+                runs,
+                keys,
+                backlog,
+            } => {
                 let offsets = runs.iter().copied().flat_map(Run::offsets);
                 self.open
                     .extend(offsets.map(|offset| (offset, Open::owed(0))));
                 for &(offset, key) in keys {
                     self.order.insert(offset, key);
+                    self.backlog.mark_open(offset, key);
                 }
+                self.backlog.extend(backlog, &self.order);
                 self.pass(*next);
             }
             Change::Settings(settings) => {
@@ -207,6 +219,7 @@ impl Fold {
                 self.notes.seek(self.position(), *to);
                 self.open.clear();
                 self.order = KeyOrder::default();
+                self.backlog = Backlog::default();
                 self.ahead = self.notes.cancelled.clone();
                 self.ahead.remove_below(*to);
                 self.next = *to;
@@ -218,6 +231,7 @@ impl Fold {
                 for offset in self.open.split_off(end).into_keys() {
                     self.order.remove(offset);
                 }
+                self.backlog.cut(*end);
                 self.ahead.remove_from(*end);
                 self.next = self.next.min(*end);
                 self.notes.remove_from(*end);
@@ -257,10 +271,14 @@ impl Fold {
         }
     }
 
-    /// Removes an open record.
+    /// Removes an unfinished record.
     fn close(&mut self, offset: u64) {
-        self.open.remove(&offset);
-        self.order.remove(offset);
+        if self.open.remove(&offset).is_none() {
+            self.backlog.remove(offset);
+        }
+        if let Some(key) = self.order.remove(offset) {
+            self.backlog.mark_ready(key);
+        }
         self.notes.remove_error(offset);
     }
 
@@ -302,6 +320,7 @@ impl Fold {
         let kept = (letter.bytes > 0).then_some(letter.group_log);
         let open = self.open.entry(offset).or_insert_with(|| Open::owed(0));
         open.kept = kept;
+        self.backlog.remove(offset);
     }
 
     fn take_dead_letter(&mut self, offset: u64) -> Option<DeadLetter> {
@@ -318,6 +337,7 @@ impl Fold {
         for offset in lost {
             self.close(offset);
         }
+        self.backlog.remove_range(..below);
         self.pass(below);
     }
 
@@ -337,7 +357,22 @@ impl Fold {
         refs.extend(self.open.values().filter_map(|open| open.kept));
     }
 
-    /// The whole state as one group log record.
+    /// The record that follows [`Self::encode`]'s in a checkpoint, if the group has a backlog.
+    pub(super) fn encode_backlog(&self) -> Option<Writer> {
+        (!self.backlog.is_empty()).then(|| {
+            let mut out = Writer::new();
+            let change = Change::Queued {
+                next: self.next,
+                runs: Vec::new(),
+                keys: Vec::new(),
+                backlog: self.backlog.clone(),
+            };
+            change.encode(&mut out);
+            out
+        })
+    }
+
+    /// The whole state but the backlog, as one group log record.
     pub(super) fn encode(&self) -> Writer {
         let mut out = Writer::of(kind::GROUP);
         out.number(self.next);
@@ -410,6 +445,7 @@ impl Fold {
                 kept,
                 state,
                 claimed_at: None,
+                unanswered: 0,
             };
             Some((offset, open))
         })?;

@@ -16,6 +16,7 @@ use super::ranges::Run;
 use super::request::{Description, GroupName, GroupReply, Holder, Settle, SettleRefused, Ticket};
 use super::reservations::ParkedClaim;
 use super::sharing::Sharing;
+use super::suspects::{Isolation, Suspects};
 
 /// A placeholder for a claim's worker after a restart, when its name is no longer known. Any worker may settle these
 /// claims.
@@ -34,6 +35,9 @@ pub(super) struct Group {
     pub(super) owed: BTreeSet<u64>,
     /// Unfinished records that wait for an earlier record with the same key.
     pub(super) blocked: BTreeSet<u64>,
+    /// Whether records of the backlog are being read.
+    pub(super) is_refilling: bool,
+    pub(super) suspects: Suspects,
     /// How many records are claimed by workers or reserved by transactions.
     pub(super) claimed: usize,
     /// For each record that a transaction has reserved, the claim that a worker had on it.
@@ -66,7 +70,7 @@ pub(super) struct Group {
 
 impl Group {
     pub(super) fn new(id: GroupId, name: GroupName, fold: Fold, core: &Core) -> Self {
-        let has_ordered_claims = fold.order.iter().len() > 0;
+        let has_ordered_claims = fold.order.iter().len() > 0 || !fold.backlog.is_empty();
         Self {
             id,
             name,
@@ -74,6 +78,8 @@ impl Group {
             has_ordered_claims,
             owed: BTreeSet::new(),
             blocked: BTreeSet::new(),
+            is_refilling: false,
+            suspects: Suspects::default(),
             claimed: 0,
             parked: BTreeMap::new(),
             deferred: Vec::new(),
@@ -117,6 +123,7 @@ impl Group {
                 }
                 Phase::Owed if keeps_claims && open.attempts > 0 => running.push(offset),
                 Phase::Owed | Phase::Fetching(_) | Phase::Claimed(_) | Phase::Burying => {
+                    open.unanswered = open.attempts.min(1);
                     owed.push(offset);
                 }
             }
@@ -215,6 +222,7 @@ impl Group {
                 });
             } else {
                 open.state = Phase::Owed;
+                self.suspects.set_rule(offset, Isolation::of(open, limit));
                 match self.fold.order.previous(offset) {
                     Some(_) => self.blocked.insert(offset),
                     None => self.owed.insert(offset),
@@ -247,16 +255,10 @@ impl Group {
     }
 
     /// Queues the records of an expired lease for redelivery.
-    pub(super) fn lapse(&mut self, core: &mut Core, lease: LeaseId, offsets: Vec<u64>) {
-        let mut lapsed = Vec::with_capacity(offsets.len());
-        for offset in offsets {
-            let claimed = Phase::Claimed(lease);
-            if self.fold.open.get(&offset).map(|open| open.state) == Some(claimed) {
-                self.leave(core, offset);
-                lapsed.push(offset);
-            }
-        }
-        self.owe(core, lapsed);
+    pub(super) fn lapse(&mut self, core: &mut Core, lease: LeaseId, mut offsets: Vec<u64>) {
+        let claimed = Some(Phase::Claimed(lease));
+        offsets.retain(|offset| self.fold.open.get(offset).map(|open| open.state) == claimed);
+        self.suspect(core, &offsets);
         self.serve(core);
     }
 
@@ -282,10 +284,11 @@ impl Group {
         }
         self.trimmed_below = below;
         let lost: Vec<u64> = self.fold.lost_below(below).collect();
-        if lost.is_empty() && self.fold.next >= below {
+        let lost_count = lost.len() as u64 + self.fold.backlog.count_below(below);
+        if lost_count == 0 && self.fold.next >= below {
             return;
         }
-        self.trimmed += lost.len() as u64;
+        self.trimmed += lost_count;
         for offset in lost {
             self.leave(core, offset);
         }
@@ -325,6 +328,8 @@ impl Group {
             self.leave(core, offset);
         }
         self.owed.clear();
+        self.is_refilling = false;
+        self.suspects = Suspects::default();
         self.claimed = 0;
         self.inherited = 0;
         self.caught_up_to = 0;
@@ -349,7 +354,8 @@ impl Group {
                     }
                 }
                 Some(
-                    Reading::DeadLetters { .. }
+                    Reading::Backlog { .. }
+                    | Reading::DeadLetters { .. }
                     | Reading::Schedules { .. }
                     | Reading::Owner(_)
                     | Reading::Schedule(_),
@@ -388,7 +394,7 @@ impl Group {
             in_flight: self.claimed as u64,
             owed: open.saturating_sub(self.claimed + self.blocked.len()) as u64,
             dead_letters: self.fold.dead_letters.len() as u64,
-            lag: open as u64 + never.saturating_sub(ahead),
+            lag: open as u64 + self.fold.backlog.len() + never.saturating_sub(ahead),
             trimmed: self.trimmed,
             waiting: self.waiting.len() as u64,
             is_paused: self.fold.notes.is_paused,
@@ -404,7 +410,9 @@ impl Group {
 impl Reading {
     pub(super) fn group(&self) -> Option<GroupId> {
         match self {
-            Self::Poll { group, .. } | Self::Bury { group, .. } => Some(*group),
+            Self::Poll { group, .. } | Self::Bury { group, .. } | Self::Backlog { group, .. } => {
+                Some(*group)
+            }
             Self::DeadLetters { .. }
             | Self::Schedules { .. }
             | Self::Owner(_)

@@ -21,13 +21,13 @@ impl KeyOrder {
         self.queues.insert((key, offset));
     }
 
-    pub(super) fn remove(&mut self, offset: u64) {
-        if self.previous(offset).is_none() {
-            self.unblocked.extend(self.next(offset));
-        }
-        if let Some(key) = self.keys.remove(&offset) {
-            self.queues.remove(&(key, offset));
-        }
+    /// Returns the record's key if the record was the only one with that key.
+    pub(super) fn remove(&mut self, offset: u64) -> Option<u64> {
+        let (is_first, next) = (self.previous(offset).is_none(), self.next(offset));
+        let key = self.keys.remove(&offset)?;
+        self.queues.remove(&(key, offset));
+        self.unblocked.extend(next.filter(|_| is_first));
+        (is_first && next.is_none()).then_some(key)
     }
 
     pub(super) fn has_key(&self, key: u64) -> bool {

@@ -139,9 +139,20 @@ pub const FIRING_BYTES_MAX: u64 = 4 << 20;
 /// The pause before a refused append or a failed read of a scheduled record is retried, in milliseconds.
 pub const FIRE_AGAIN_MS: u64 = 1_000;
 
-/// The most records in one group that may wait for an earlier record with the same key. At the limit, the group stops
-/// reading new records.
+/// The most open records in one group that wait for an earlier record with the same key. Further ones go to the group's
+/// backlog.
 pub const BLOCKED_MAX: usize = 10_000;
+
+/// The size limit of a group's backlog, which must fit into a checkpoint. An offset takes between one bit and two bytes,
+/// depending on how close the others are. At the limit, the group stops reading new records.
+pub const BACKLOG_BYTES_MAX: usize = 4 << 20;
+
+/// The most records in one read of a backlog.
+pub const REFILL_RECORDS: usize = 1_000;
+
+/// How many suspects a worker may hold after two of their attempts ended without an answer. Each further such attempt
+/// halves the number.
+pub const SUSPECTS_MAX: usize = 4;
 
 /// How long workers have to renew their claims after a restart, in milliseconds. Applies to shared groups and to groups
 /// with a limit on running jobs. The time is long enough for a client's idle timeout plus one interval between

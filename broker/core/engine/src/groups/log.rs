@@ -42,6 +42,8 @@
 //! 35 retention    like 22, but replaces the earlier retention state
 //! 36 gate         the open transactions and the fences; a record 23 for each open transaction follows
 //! 37 shelf state  0 waiting or 1 fired, offset, jobs, size, count, (index, 64 bits that mark the jobs that left)*
+//! 38 backlog      the fields of 14, a 64-bit Roaring bitmap of the offsets that enter the backlog,
+//!                 count, (key hash, first offset, last offset)*       in a checkpoint, it follows its group's 33
 //!
 //! runs = count, (gap since the end of the run before, length)*
 //! ```
@@ -60,6 +62,7 @@ use felix_model::{
 pub(super) use self::batches::GroupLogWriter;
 use self::fields::VERSION;
 pub(super) use self::fields::{Fields, Writer};
+use super::backlog::Backlog;
 use super::ranges::Run;
 use super::reservations::ControlRecord;
 use super::sharing::Share;
@@ -96,6 +99,8 @@ pub(super) enum Change {
         next: u64,
         runs: Vec<Run>,
         keys: Vec<(u64, u64)>,
+        /// Further records below `next`, which do not become open.
+        backlog: Backlog,
     },
     Started {
         at: u64,
@@ -296,10 +301,11 @@ pub(super) mod kind {
     pub(in super::super) const RETENTION: u8 = 35;
     pub(in super::super) const GATE: u8 = 36;
     pub(in super::super) const SHELF_STATE: u8 = 37;
+    pub(in super::super) const BACKLOG: u8 = 38;
 }
 
 impl Change {
-    fn encode(&self, out: &mut Writer) {
+    pub(super) fn encode(&self, out: &mut Writer) {
         match self {
             Self::Delivered { next, runs } => {
                 out.kind(kind::DELIVERED);
@@ -345,11 +351,22 @@ impl Change {
                 out.kind(kind::SHARE);
                 share.encode(out);
             }
-            Self::Queued { next, runs, keys } => {
-                out.kind(kind::QUEUED);
+            Self::Queued {
+                next,
+                runs,
+                keys,
+                backlog,
+            } => {
+                out.kind(match backlog.is_empty() {
+                    true => kind::QUEUED,
+                    false => kind::BACKLOG,
+                });
                 out.number(*next);
                 out.runs(runs.iter().copied(), runs.len());
                 out.number_pairs(keys.iter().copied());
+                if !backlog.is_empty() {
+                    backlog.encode(out);
+                }
             }
             Self::Started { at, count } => {
                 out.kind(kind::STARTED);
@@ -410,10 +427,14 @@ impl Change {
             kind::POLICY => Self::Policy(fields.policy()?),
             kind::SETTINGS => Self::Settings(ShardSettings::decode(fields)?),
             kind::SHARE => Self::Share(Share::decode(fields)?),
-            kind::QUEUED => Self::Queued {
+            kind::QUEUED | kind::BACKLOG => Self::Queued {
                 next: fields.number()?,
                 runs: fields.runs()?,
                 keys: fields.number_pairs()?,
+                backlog: match kind {
+                    kind::BACKLOG => Backlog::decode(fields)?,
+                    _ => Backlog::default(),
+                },
             },
             kind::STARTED => Self::Started {
                 at: fields.number()?,
@@ -526,7 +547,7 @@ impl Entry {
         }
         let key = || record.key.clone().ok_or_else(malformed);
         match kind {
-            kind::DELIVERED..=kind::STARTED | kind::PAUSED..=kind::SHARE => {
+            kind::DELIVERED..=kind::STARTED | kind::PAUSED..=kind::SHARE | kind::BACKLOG => {
                 let change = Change::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Group(key()?, change))
             }
@@ -571,6 +592,8 @@ mod tests {
                 count: 1,
             },
         ];
+        let mut backlog = Backlog::default();
+        backlog.push(8, 5);
         vec![
             Change::Delivered {
                 next: 9,
@@ -591,6 +614,13 @@ mod tests {
                 next: 9,
                 runs: runs.clone(),
                 keys: vec![(3, u64::MAX)],
+                backlog: Backlog::default(),
+            },
+            Change::Queued {
+                next: 9,
+                runs: Vec::new(),
+                keys: Vec::new(),
+                backlog,
             },
             Change::Settings(ShardSettings::default()),
             Change::Share(Share::default()),

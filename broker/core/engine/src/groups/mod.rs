@@ -10,9 +10,9 @@
 //! writes its changes to the group log as one batch. An answer is sent once every earlier change is committed.
 //!
 //! `fold.rs` holds the durable state, and `log.rs` defines its format. The other main modules handle polls
-//! (`serve.rs`), acks (`settle.rs`), retries (`retry.rs`), ordering by key (`select.rs`), a group's limits
-//! (`settings.rs`, `sharing.rs`), transactions (`reservations.rs`), operations on single jobs (`jobs.rs`) and scheduled
-//! records (`schedule.rs`).
+//! (`serve.rs`), acks (`settle.rs`), retries (`retry.rs`, `suspects.rs`), ordering by key (`select.rs`, `backlog.rs`), a
+//! group's limits (`settings.rs`, `sharing.rs`), transactions (`reservations.rs`), operations on single jobs
+//! (`jobs.rs`) and scheduled records (`schedule.rs`).
 //!
 //! The guarantees:
 //!
@@ -23,6 +23,7 @@
 //! - Only records that retention removed are skipped, and they are counted.
 
 mod added;
+mod backlog;
 mod core;
 mod counts;
 mod cron;
@@ -41,6 +42,7 @@ mod log;
 mod page;
 mod permits;
 mod ranges;
+mod refill;
 mod replay;
 mod request;
 mod reservations;
@@ -53,6 +55,7 @@ mod serve;
 mod settings;
 mod settle;
 mod sharing;
+mod suspects;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -103,6 +106,8 @@ pub struct GroupOptions {
     pub attempts_max: u32,
     /// The default duration of a claim, in milliseconds.
     pub visibility_ms: u64,
+    /// How many records of a group may wait for their keys as open records. Further ones go to the group's backlog.
+    pub blocked_max: usize,
 }
 
 impl GroupOptions {
@@ -114,6 +119,7 @@ impl GroupOptions {
             generation: Generation::ZERO,
             attempts_max: limits::ATTEMPTS_MAX,
             visibility_ms: limits::VISIBILITY_MS,
+            blocked_max: limits::BLOCKED_MAX,
         }
     }
 }
@@ -224,6 +230,11 @@ impl Groups {
     /// Sets whether new dead letters are postponed. Postponing them leaves the remaining disk space for acks.
     pub fn pause_dead_letters(&mut self, is_paused: bool) {
         self.core.are_dead_letters_paused = is_paused;
+    }
+
+    /// Lets groups keep a backlog. Call it only once every broker can read the group log's record of one.
+    pub fn allow_backlogs(&mut self) {
+        self.core.are_backlogs_allowed = true;
     }
 
     /// Sets the ranges of the stream's offsets that hold no record, so that they do not count towards a group's lag.
@@ -451,6 +462,11 @@ impl Groups {
             Some(Reading::Bury { group, burials }) => {
                 if let Some(group) = self.groups.get_mut(&group) {
                     group.buried(&mut self.core, burials, found);
+                }
+            }
+            Some(Reading::Backlog { group, from }) => {
+                if let Some(group) = self.groups.get_mut(&group) {
+                    group.refilled(&mut self.core, from, found);
                 }
             }
             Some(Reading::DeadLetters {

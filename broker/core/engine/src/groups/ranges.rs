@@ -112,6 +112,15 @@ impl Run {
         self.start..self.start.saturating_add(self.count)
     }
 
+    /// The fewest runs that hold exactly these offsets.
+    pub(super) fn covering(ascending: impl IntoIterator<Item = u64>) -> Vec<Self> {
+        let mut runs = Vec::new();
+        for offset in ascending {
+            Self::add(&mut runs, offset);
+        }
+        runs
+    }
+
     /// Adds an offset, extending the last run if it is adjacent.
     pub(super) fn add(runs: &mut Vec<Self>, offset: u64) {
         match runs.last_mut() {

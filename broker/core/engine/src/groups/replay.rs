@@ -286,7 +286,8 @@ impl Groups {
                     + fold.notes.receipts.len()
                     + fold.notes.counts.len()) as u64;
                 let texts = (fold.reason_bytes + fold.notes.error_bytes) as u64;
-                GROUP + fold.dead_letter_bytes + texts + letters * ENTRY + (open + notes) * OPEN
+                let stored = fold.dead_letter_bytes + fold.backlog.bytes() as u64;
+                GROUP + stored + texts + letters * ENTRY + (open + notes) * OPEN
             })
             .sum();
         groups
@@ -299,7 +300,8 @@ impl Groups {
         let mut states: Vec<(Bytes, Writer)> = Vec::new();
         for group in self.groups.values().filter(|group| group.fold.persisted) {
             let name = Bytes::copy_from_slice(group.name.as_str().as_bytes());
-            states.push((name, group.fold.encode()));
+            states.push((name.clone(), group.fold.encode()));
+            states.extend(group.fold.encode_backlog().map(|backlog| (name, backlog)));
         }
         self.schedules.encode(&mut states);
         if self.retained != Retained::default() {

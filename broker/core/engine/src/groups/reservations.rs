@@ -315,7 +315,7 @@ impl Group {
             let message = format!("record {offset} of group `{}` {why}", self.name);
             return Err(Rejection { kind, message });
         }
-        Ok(runs_of(named))
+        Ok(Run::covering(named))
     }
 
     fn reserve(&mut self, core: &mut Core, producer: ProducerId, runs: &[Run]) {
@@ -351,7 +351,7 @@ impl Group {
                 None => expired.push(offset),
             }
         }
-        self.owe(core, expired);
+        self.suspect(core, &expired);
     }
 
     /// Whether a request would settle a reserved record.
@@ -391,7 +391,9 @@ impl Fold {
     /// The records among `runs` that a producer has reserved.
     fn reserved_by(&self, producer: ProducerId, runs: &[Run]) -> Vec<Run> {
         let state = |offset: &u64| self.open.get(offset).map(|open| open.state);
-        runs_of(offsets(runs).filter(|offset| state(offset) == Some(Phase::Reserved(producer))))
+        Run::covering(
+            offsets(runs).filter(|offset| state(offset) == Some(Phase::Reserved(producer))),
+        )
     }
 
     fn set_state(&mut self, offsets: impl Iterator<Item = u64>, state: Phase) {
@@ -405,12 +407,4 @@ impl Fold {
 
 fn offsets(runs: &[Run]) -> impl Iterator<Item = u64> + '_ {
     runs.iter().copied().flat_map(Run::offsets)
-}
-
-fn runs_of(ascending: impl IntoIterator<Item = u64>) -> Vec<Run> {
-    let mut runs = Vec::new();
-    for offset in ascending {
-        Run::add(&mut runs, offset);
-    }
-    runs
 }

@@ -88,6 +88,7 @@ impl Group {
         }
         for &offset in retries.keys().chain(burials.keys()) {
             self.leave(core, offset);
+            self.acquit(offset);
         }
         let retries: Vec<(u64, u64)> = retries.into_iter().collect();
         if !retries.is_empty() {

@@ -40,6 +40,7 @@ impl Group {
         let mut unfinished = Ranges::default();
         unfinished.extend(not_new.gaps(fold.next..end));
         unfinished.extend(fold.open.keys().map(|&start| Run { start, count: 1 }));
+        unfinished.extend(Run::covering(fold.backlog.offsets_from(0)));
 
         let mut not_repeated = absent;
         not_repeated.extend(unfinished.iter());

@@ -14,6 +14,7 @@ use super::log::Change;
 use super::ranges::Run;
 use super::request::{Delivery, GroupRefused, GroupReply, Ticket};
 use super::select::Selection;
+use super::suspects::Isolation;
 
 impl Group {
     /// Queues a poll, and serves it at once if records are available.
@@ -22,14 +23,12 @@ impl Group {
         self.has_ordered_claims |= waiting.mode.keeps_order();
         self.decide_sharing(core, &waiting);
         let ticket = waiting.ticket;
-        let holder = waiting.poll.holder.clone();
         core.polls.insert(ticket, self.id);
         if waiting.poll.max_records == 0 {
             return self.answer_empty(core, &waiting);
         }
         let reclaimed = if waiting.poll.reclaim {
-            let most = self.most(core, &waiting);
-            self.reclaim(core, &holder, most)
+            self.reclaim(core, &waiting)
         } else {
             Vec::new()
         };
@@ -59,10 +58,14 @@ impl Group {
         let coming = self.feed.as_ref().is_some_and(|feed| {
             feed.asked == Demand::Yes && feed.position < core.moment.visible_end.0
         });
-        if coming {
+        if coming || self.is_refilling {
             return;
         }
-        let idle = |waiting: &WaitingPoll| waiting.ticket == ticket && waiting.poll.wait_ms == 0;
+        let idle = |waiting: &WaitingPoll| {
+            waiting.ticket == ticket
+                && waiting.poll.wait_ms == 0
+                && !self.is_held_back(core, waiting)
+        };
         if let Some(place) = self.waiting.iter().position(idle)
             && let Some(waiting) = self.waiting.remove(place)
         {
@@ -73,10 +76,12 @@ impl Group {
     /// Serves the waiting polls in order, for as long as records are available.
     pub(super) fn serve(&mut self, core: &mut Core) {
         self.trim(core);
-        while let Some(first) = self.waiting.front() {
-            if core.crowded || self.awaits_settings(core) {
+        while !self.waiting.is_empty() && !core.crowded && !self.awaits_settings(core) {
+            let load = self.choose_poll(core);
+            self.refill(core);
+            let Some((load, first)) = load.zip(self.waiting.front()) else {
                 return;
-            }
+            };
             let most = self.most(core, first);
             if most == 0 {
                 core.crowded |= core.claims >= limits::CLAIMS_MAX;
@@ -87,7 +92,7 @@ impl Group {
                 }
                 return;
             }
-            let owed = self.select_owed(first.mode, most);
+            let owed = self.select_owed(first.mode, most, load);
             if !owed.is_empty() {
                 if let Some(waiting) = self.waiting.pop_front() {
                     if waiting.mode == Mode::Wait {
@@ -113,8 +118,7 @@ impl Group {
             } else if taken.deliveries.is_empty() {
                 self.waiting.push_front(waiting);
                 if self.room(core) > 0 && self.feed.as_mut().is_some_and(Feed::has_next) {
-                    // Too many records are waiting for earlier records with the same key. Reading further would only
-                    // fill memory.
+                    // The next record must wait for its key, and even the backlog has no room for it.
                     return self.dismiss(core);
                 }
                 return self.ask_for_more(core);
@@ -124,14 +128,11 @@ impl Group {
         }
     }
 
-    /// Requeues the records that the same member has claimed on older connections, and returns up to `most` of them to
-    /// deliver first. Each redelivery counts as another attempt. A connection can do this only once.
-    fn reclaim(
-        &mut self,
-        core: &mut Core,
-        holder: &super::request::Holder,
-        most: usize,
-    ) -> Vec<u64> {
+    /// Requeues the records that the same member has claimed on older connections, and returns those to deliver to this
+    /// poll first. Each redelivery counts as another attempt. A connection can do this only once.
+    fn reclaim(&mut self, core: &mut Core, waiting: &WaitingPoll) -> Vec<u64> {
+        let holder = &waiting.poll.holder;
+        let most = self.most(core, waiting);
         let Some(member) = &holder.member else {
             return Vec::new();
         };
@@ -160,12 +161,13 @@ impl Group {
             })
             .map(|(&offset, _)| offset)
             .collect();
-        for &offset in &theirs {
-            self.leave(core, offset);
-        }
-        self.owe(core, theirs.iter().copied());
+        self.suspect(core, &theirs);
+        let Some(mut load) = self.load_of(core, waiting) else {
+            return Vec::new();
+        };
         let mut first = theirs;
-        first.retain(|offset| self.owed.contains(offset));
+        first
+            .retain(|offset| self.owed.contains(offset) && load.admit(self.suspects.rule(*offset)));
         first.truncate(most.max(1));
         first
     }
@@ -193,6 +195,7 @@ impl Group {
                 ..
             } => *polled == group && is_older(waiting),
             Reading::Bury { .. }
+            | Reading::Backlog { .. }
             | Reading::DeadLetters { .. }
             | Reading::Schedules { .. }
             | Reading::Owner(_)
@@ -298,8 +301,12 @@ impl Group {
         self.lose(core, gone);
         let room = self.most(core, &waiting).saturating_sub(old.len());
 
+        let is_alone = |(record, _): &(Record, u32)| {
+            self.suspects.rule(record.offset.0) == Some(Isolation::Alone)
+        };
+        let may_add = !old.iter().any(is_alone) && self.load_of(core, &waiting).is_some();
         // Take new records only if no redeliveries have been queued meanwhile, because those come first.
-        let taken = if room > 0 && self.owed.is_empty() {
+        let taken = if room > 0 && may_add && self.owed.is_empty() {
             self.take_new(core, &waiting, room, bytes)
         } else {
             Selection::default()
@@ -323,16 +330,13 @@ impl Group {
     }
 
     /// Finishes records that are no longer in the log, and counts them as trimmed.
-    fn lose(&mut self, core: &mut Core, mut gone: Vec<u64>) {
+    pub(super) fn lose(&mut self, core: &mut Core, mut gone: Vec<u64>) {
+        if gone.is_empty() {
+            return;
+        }
         gone.sort_unstable();
         self.trimmed += gone.len() as u64;
-        let mut runs = Vec::new();
-        for offset in gone {
-            Run::add(&mut runs, offset);
-        }
-        if runs.is_empty() {
-            return self.finish(core, runs);
-        }
+        let runs = Run::covering(gone);
         // They did not run, so they must not count as done.
         for offset in runs.iter().copied().flat_map(Run::offsets) {
             self.leave(core, offset);

@@ -82,7 +82,7 @@ impl Group {
                 Err(SettleRefused::Stale)
             } else if self.fold.has_passed(offset) {
                 Ok(RecordState::Done)
-            } else if offset < self.inherited && holder.is_none() {
+            } else if (self.fold.next..self.inherited).contains(&offset) && holder.is_none() {
                 Ok(RecordState::Inherited)
             } else if named {
                 Err(SettleRefused::Stale)
@@ -157,11 +157,7 @@ impl Group {
         }
         finished.sort_unstable();
         finished.dedup();
-        let mut runs = Vec::new();
-        for offset in finished {
-            Run::add(&mut runs, offset);
-        }
-        self.finish(core, runs);
+        self.finish(core, Run::covering(finished));
         at_once(core, results)
     }
 
@@ -179,7 +175,8 @@ impl Group {
                 results.push(Err(SettleRefused::ZeroExtension));
                 continue;
             }
-            let owner = match self.record_state(core, item, holder) {
+            let state = self.record_state(core, item, holder);
+            let owner = match state {
                 Ok(RecordState::Claimed(lease)) => core.holder(lease),
                 Ok(RecordState::Open(Phase::Reserved(_))) => {
                     if let Some(claim) = self.parked.get_mut(&item.offset.0) {
@@ -201,6 +198,9 @@ impl Group {
                 continue;
             };
             let offset = item.offset.0;
+            if state == Ok(RecordState::Open(Phase::Owed)) {
+                self.acquit(offset);
+            }
             self.leave(core, offset);
             let lease = self.claim(core, owner, granted, &[offset]);
             core.set_renewed_by(lease, holder);

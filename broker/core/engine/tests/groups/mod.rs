@@ -7,6 +7,7 @@
     reason = "a test stops at what it did not expect"
 )]
 
+mod backlog;
 mod bounds;
 mod deletion;
 mod jobs;
@@ -17,5 +18,6 @@ mod scheduling_transactions;
 mod scripts;
 mod sharing;
 mod shelves;
+mod suspects;
 mod transactions;
 mod world;

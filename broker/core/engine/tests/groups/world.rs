@@ -39,6 +39,7 @@ pub(crate) struct World {
     pub(crate) inbox: VecDeque<Input>,
     pub(crate) answers: Vec<(Ticket, GroupReply)>,
     pub(crate) reads_fail: bool,
+    pub(crate) allows_backlogs: bool,
     /// The stream refuses scheduled records once its end has reached this offset.
     pub(crate) full_at: Option<u64>,
     /// The stream's end at recovery, if records have been appended since.
@@ -70,6 +71,7 @@ impl World {
             inbox: VecDeque::new(),
             answers: Vec::new(),
             reads_fail: false,
+            allows_backlogs: true,
             full_at: None,
             cut: None,
             tickets: 0,
@@ -115,8 +117,15 @@ impl World {
 
     /// Appends one record whose key is also its payload.
     pub(crate) fn publish_keyed(&mut self, key: &[u8]) {
+        self.publish_keys([key]);
+    }
+
+    /// Appends a batch with one such record for each key.
+    pub(crate) fn publish_keys<'a>(&mut self, keys: impl IntoIterator<Item = &'a [u8]>) {
         let mut builder = BatchBuilder::new(BatchOptions::default());
-        builder.push(0, Some(key), Some(key), &[]).unwrap();
+        for key in keys {
+            builder.push(0, Some(key), Some(key), &[]).unwrap();
+        }
         self.append(builder);
     }
 
@@ -189,6 +198,9 @@ impl World {
         let mut effects = Vec::new();
         let moment = self.moment();
         self.groups.set_stream_committed(Offset(self.tail));
+        if self.allows_backlogs {
+            self.groups.allow_backlogs();
+        }
         self.groups.handle(moment, input, &mut effects);
         self.groups.finish(&mut effects);
         for effect in effects {
@@ -239,8 +251,10 @@ impl World {
         let batches: Vec<Bytes> = match want.place {
             LogKind::Data => self
                 .stream
-                .values()
-                .filter_map(|batch| batch.log().cloned())
+                .range(..=want.at.0)
+                .rev()
+                .take(1)
+                .filter_map(|(_, batch)| batch.log().cloned())
                 .collect(),
             LogKind::Group => self
                 .group_log

@@ -32,7 +32,7 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         local_retention: None,
         may_have_history: false,
         compaction: felix_meta::CompactionSettings::default(),
-        may_leave_native_stubs: false,
+        is_finalized: false,
         retention_held_until: None,
         holds_schedules: false,
         quota_bytes: None,

@@ -46,6 +46,8 @@ pub(crate) struct ShardGroups {
     due: Deadlines,
     /// The stream, for as long as it holds its schedules.
     held_by: Option<Weak<StreamHandle>>,
+    /// The stream, until the cluster's upgrade is finalized.
+    unfinalized: Option<Weak<StreamHandle>>,
     post: SharePost,
     /// The stream that messages to other shards name.
     spec: Arc<StreamSpec>,
@@ -86,6 +88,7 @@ impl StateMachine for ShardGroups {
         }
         let (moment, committed) = moment(&stream);
         let is_held = self.follow_hold();
+        self.follow_finalize();
         let space = &self.group_log.space;
         self.core.set_stream_committed(committed);
         let is_full = !space.has_room(0);
@@ -163,6 +166,7 @@ impl ShardGroups {
             waiting: HashMap::new(),
             due: Deadlines::default(),
             held_by: None,
+            unfinalized: None,
             post,
             spec,
             quota,
@@ -187,10 +191,20 @@ impl ShardGroups {
         quota.charge_run(run.owner.as_deref(), run.payload_bytes)
     }
 
-    /// Appends no scheduled record until the stream's settings allow it.
+    /// Appends no scheduled record, and keeps no backlog, until the stream's settings allow it.
     pub(super) fn held_by(mut self, stream: Weak<StreamHandle>) -> Self {
+        self.unfinalized = Some(Weak::clone(&stream));
         self.held_by = Some(stream);
         self
+    }
+
+    fn follow_finalize(&mut self) {
+        let is_finalized = |stream: &mut Weak<StreamHandle>| {
+            stream.upgrade().is_some_and(|it| it.spec().is_finalized)
+        };
+        if self.unfinalized.take_if(is_finalized).is_some() {
+            self.core.allow_backlogs();
+        }
     }
 
     /// Tells the core whether the stream still holds its schedules, and returns that.

@@ -45,8 +45,9 @@ pub(crate) struct StreamSpec {
     /// Whether history is on or ever was.
     pub(crate) may_have_history: bool,
     pub(crate) compaction: felix_meta::CompactionSettings,
-    /// Whether every replica can repeat a compaction that leaves stubs for native producers.
-    pub(crate) may_leave_native_stubs: bool,
+    /// Whether every replica understands what this release adds: a compaction that leaves stubs for native producers,
+    /// and a group's backlog.
+    pub(crate) is_finalized: bool,
     /// Until this time, no record is removed for its age.
     pub(crate) retention_held_until: Option<TimeMs>,
     /// Whether scheduled records wait. A change to `true` does not reach open shards.

@@ -17,7 +17,7 @@ pub(super) const VERSION: u8 = 1;
 pub(in crate::groups) struct Writer(pub(in crate::groups) BytesMut);
 
 impl Writer {
-    pub(super) fn new() -> Self {
+    pub(in crate::groups) fn new() -> Self {
         Self(BytesMut::with_capacity(64))
     }
 

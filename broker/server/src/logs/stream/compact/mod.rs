@@ -142,7 +142,7 @@ impl Streams {
         let mut keep = gathered?
             .with_remembered(remembered(actor.produced()), now())
             .with_stubs(!spec.id.is_internal())
-            .with_native_stubs(spec.may_leave_native_stubs)
+            .with_native_stubs(spec.is_finalized)
             .with_tombstones_expired_below(passes.expired_below(compaction_now(), grace_ms));
         let options = CompactOptions {
             below: keep.covered(),
