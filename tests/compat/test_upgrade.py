@@ -206,6 +206,7 @@ def test_five_upgraded_hosts_return_after_400_days_with_every_record(old: Path, 
 
 @from_releases(WITHOUT_HOST_KEYS)
 def test_a_live_upgrade_from_before_the_last_release_is_refused_with_advice(old: Path, network: Network) -> None:
+    network.failure_timeout = USUAL
     for name in NAMES[:4]:
         network.add(name, old)
     one, *_, four = network.cluster(*NAMES[:4])
