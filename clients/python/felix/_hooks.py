@@ -9,6 +9,7 @@ import inspect
 import logging
 import queue
 import threading
+import warnings
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -19,7 +20,7 @@ HOOK_PATIENCE_SECONDS = 5
 """How long a worker that has ended waits for a call of `on_failure`."""
 
 _HOOK_NAMES = ("before_attempt", "after_attempt", "on_failure")
-_BACKLOG_MAX = 10_000
+_WAITING_MAX = 10_000
 
 _log = logging.getLogger("felix")
 
@@ -76,8 +77,12 @@ class Background:
 
     def submit(self, function: Callable[..., object], *arguments: object) -> None:
         """Drops the call if the thread is far behind."""
-        if self._calls.qsize() < _BACKLOG_MAX:
+        if self._calls.qsize() < _WAITING_MAX:
             self._calls.put(functools.partial(contextvars.copy_context().run, function, *arguments))
+        else:
+            # Not through the logger, which may be what hangs.
+            with contextlib.suppress(RuntimeWarning):
+                warnings.warn(f"{self._thread.name} is {_WAITING_MAX} calls behind, and drops new ones", RuntimeWarning, 1)
 
     def _run(self) -> None:
         while call := self._calls.get():
@@ -89,7 +94,7 @@ class Background:
 
     def __exit__(self, error: Any, *_: object) -> None:
         self._calls.put(None)
-        backlog = None
-        while error is not KeyboardInterrupt and self._thread.is_alive() and backlog != self._calls.qsize():
-            backlog = self._calls.qsize()
+        waiting = None
+        while error is not KeyboardInterrupt and self._thread.is_alive() and waiting != self._calls.qsize():
+            waiting = self._calls.qsize()
             self._thread.join(HOOK_PATIENCE_SECONDS)
