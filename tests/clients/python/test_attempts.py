@@ -166,7 +166,8 @@ def test_skipping_delays_runs_delayed_jobs_soonest_first_and_no_recurring_one(cl
     queue.worker(handle).run_until_empty()
     assert ran == []
     queue.worker(handle).run_until_empty(skip_delays=True)
-    assert (ran, first.result()) == (["first", "second", "last"], "first")
+    assert ran == ["first", "second", "last"]
+    assert first.result() == "first"
 
 
 def test_skipping_delays_ends_an_earlier_backoff_and_an_endless_chain(client, stream):

@@ -84,9 +84,9 @@ def test_new_trace_gives_each_job_of_a_chain_its_own_trace_with_a_link(client, s
     assert second.context.trace_id != first.context.trace_id
 
 
-@pytest.mark.parametrize("step", ["on_start", "on_end"])
-def test_a_broken_span_processor_fails_no_job(client, stream, exporter, monkeypatch, step):
-    monkeypatch.setattr(SimpleSpanProcessor, step, lambda *_, **__: 1 / 0)
+@pytest.mark.parametrize("step", ["Tracer.start_span", "Span.end"])
+def test_a_broken_tracer_fails_no_job(client, stream, exporter, monkeypatch, step):
+    monkeypatch.setattr(f"opentelemetry.sdk.trace.{step}", lambda *_, **__: 1 / 0)
     client.publish(stream, "x")
     attempts = []
     client.group(stream, "g").worker(lambda job: attempts.append(job.attempts)).run_until_empty(skip_delays=True)
