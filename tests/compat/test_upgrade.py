@@ -235,6 +235,7 @@ def test_finalize_moves_the_hosts_out_of_the_applications_tenant_under_load(old:
     stolen = network.home / "stolen.key"
     one.run(f"felixctl service-account key add member-2 --out {stolen}")
     invitation = one.run("felixctl cluster invite")
+    one.run("felixctl stream create orders")
     await_health(one)
     upgrade_stopped(network, hosts)
     assert "cluster finalize" in one.attempt("felixctl doctor").stdout
