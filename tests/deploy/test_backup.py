@@ -227,7 +227,7 @@ def test_one_host_restores_from_s3_into_three(network):
             before = list(acknowledged)
             one.run(f"felixctl cluster backup {monday} --unencrypted", **s3)
         one.lose()
-        four.refused(f"felixctl cluster restore s3://{BUCKET}/backups/sunday", 1, "missing", **s3)
+        four.refused(f"felixctl cluster restore s3://{BUCKET}/backups/sunday", 2, "there is nothing at", **s3)
         four.refused("felixctl cluster restore s3://typo/backups/monday", 1, "no bucket typo", **s3)
         for name, words in (("ACCESS_KEY_ID", "does not know the access key"), ("SECRET_ACCESS_KEY", "key is wrong")):
             four.refused(f"felixctl cluster restore {monday}", 1, words, **s3 | {f"AWS_{name}": "x"})
