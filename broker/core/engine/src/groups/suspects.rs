@@ -71,12 +71,11 @@ impl Load {
     pub(super) fn admit(&mut self, rule: Option<Isolation>) -> bool {
         let is_admitted = match (self.strictest, rule) {
             (Some(Isolation::Alone), _) => false,
-            (_, None) => true,
+            (_, None) | (None, Some(Isolation::Among(_))) => true,
             (_, Some(Isolation::Alone)) => !self.is_busy,
             (Some(Isolation::Among(held)), Some(Isolation::Among(own))) => {
                 self.suspects < held.min(own)
             }
-            (None, Some(Isolation::Among(_))) => true,
         };
         if is_admitted {
             self.add(rule);
