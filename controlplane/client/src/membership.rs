@@ -70,27 +70,21 @@ impl Membership {
             space: disk(),
             progress: 0,
         };
-        Self::rejoin_with(api, spec, broker_id, follower, disk).await
+        let registration = Registration {
+            broker_id,
+            ..spec.into()
+        };
+        Self::rejoin_with(api, registration, follower, disk).await
     }
 
     /// As [`Membership::rejoin`], with heartbeats that also carry the disk's progress.
     pub async fn rejoin_with(
         api: Api,
-        spec: BrokerSpec,
-        broker_id: Option<BrokerId>,
+        registration: Registration,
         follower: Follower,
         disk: impl Fn() -> DiskState + Send + 'static,
     ) -> Result<Self, CallFailed> {
-        Self::start(
-            api,
-            Registration {
-                broker_id,
-                ..spec.into()
-            },
-            Some(follower),
-            disk,
-        )
-        .await
+        Self::start(api, registration, Some(follower), disk).await
     }
 
     async fn start(

@@ -63,6 +63,9 @@ pub struct Registration {
     /// broker gets this id back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker_id: Option<BrokerId>,
+    /// Whether its data directory holds no stream or cache.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub empty_disk: bool,
 }
 
 impl From<BrokerSpec> for Registration {
@@ -71,6 +74,7 @@ impl From<BrokerSpec> for Registration {
             spec,
             features: super::features(),
             broker_id: None,
+            empty_disk: false,
         }
     }
 }

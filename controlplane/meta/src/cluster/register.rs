@@ -51,9 +51,13 @@ impl Catalogue {
         let has_data = || {
             self.streams().any(|stream| stream.durable) || self.caches().any(|cache| cache.durable)
         };
+        // Earlier releases served a single node without registering it, so its streams may have records although the
+        // cluster is not formed. A ledger that this release began has a retention of audit rows from its first entry.
+        let is_upgraded = self.audit_retention.seconds.is_none();
+        let may_found = spec.standalone_data && !(is_upgraded && registration.empty_disk);
         let has_all_shares = self.cluster.admit_share(&broker)?;
-        let founder = !self.cluster.is_formed()
-            && has_all_shares.unwrap_or_else(|| spec.standalone_data || !has_data());
+        let founder =
+            !self.cluster.is_formed() && has_all_shares.unwrap_or_else(|| may_found || !has_data());
         let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
         // Only a new cluster gets an id. A standalone node with data gets none, because clients already know it by its
         // old id.
@@ -64,17 +68,6 @@ impl Catalogue {
             cluster_id: is_new.then(|| spec.disk_id.chars().take(CLUSTER_ID_CHARS).collect()),
             assigned: Vec::new(),
         }))
-    }
-}
-
-impl Catalogue {
-    /// Whether the streams may have records on a disk whose broker has not registered yet. That is so after a restore,
-    /// and after the upgrade of a single node, because earlier releases served one without registering it.
-    #[must_use]
-    pub fn awaits_stored_data(&self) -> bool {
-        // A ledger that this release began has had a retention of audit rows since its first entry.
-        let is_upgraded = self.audit_retention.seconds.is_none();
-        self.cluster.awaits_restored_data() || (is_upgraded && !self.cluster.is_formed())
     }
 }
 

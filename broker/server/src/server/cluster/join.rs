@@ -8,7 +8,7 @@ use std::time::Duration;
 use felix_controlplane_client::{DiskState, Membership};
 use felix_journal::{Disk, DiskError, Journal, data_dir, durable, spare};
 use felix_meta::http::DiskSpace;
-use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardRequest, Share};
+use felix_meta::{BrokerId, BrokerSpec, Registration, ResourceId, ShardRequest, Share};
 use felix_model::{NodeId, Offset};
 use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
 use tokio::sync::mpsc;
@@ -76,7 +76,10 @@ pub(in crate::server) async fn join(
     let id = remembered_id(disk, &id_file, replicas.fingerprint());
     let has_joined = id.is_some() && follower.current().cluster().is_formed();
     // A broker that expects no others founds its cluster even without a record, unless the records are elsewhere.
-    let founds_alone = config.peer_listen.is_none() && !follower.current().awaits_stored_data();
+    let founds_alone =
+        config.peer_listen.is_none() && !follower.current().cluster().awaits_restored_data();
+    let empty_disk =
+        data_dir::logs(disk, root)?.is_empty() && data_dir::cache_logs(disk, root)?.is_empty();
     let spec = BrokerSpec {
         restored_share: restored_share(disk, root, has_joined)?,
         node_id,
@@ -90,9 +93,12 @@ pub(in crate::server) async fn join(
         // The peer key is created together with the stored replication state, so its fingerprint identifies the disk.
         disk_id: replicas.fingerprint().to_owned(),
         fingerprint: replicas.fingerprint().to_owned(),
-        standalone_data: founds_alone
-            || !data_dir::logs(disk, root)?.is_empty()
-            || !data_dir::cache_logs(disk, root)?.is_empty(),
+        standalone_data: founds_alone || !empty_disk,
+    };
+    let registration = Registration {
+        broker_id: id,
+        empty_disk,
+        ..spec.into()
     };
     // Use weak references, so that the heartbeats do not keep the journal of a stopped broker open.
     let joined = Arc::new(OnceLock::new());
@@ -100,9 +106,10 @@ pub(in crate::server) async fn join(
         let (journal, joined) = (Arc::downgrade(journal), Arc::clone(&joined));
         move || disk_state(&journal, joined.get()).unwrap_or_default()
     };
-    let membership = Membership::rejoin_with(api.clone(), spec, id, follower.clone(), disk_state)
-        .await
-        .map_err(StartRefused::Register)?;
+    let membership =
+        Membership::rejoin_with(api.clone(), registration, follower.clone(), disk_state)
+            .await
+            .map_err(StartRefused::Register)?;
     replicas.check_progress(membership.remembered_progress());
     replicas.enable_progress();
     replicas.use_lanes(crate::cores::sockets().into());
