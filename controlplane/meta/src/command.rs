@@ -17,10 +17,6 @@ use crate::stream_restore::RestoreCommand;
 use crate::template::TemplateRecord;
 
 /// A requested change that is already authorised. [`crate::Catalogue::decide`] turns it into an event.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "the large variant opens a session, which is the most common change"
-)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Create a tenant without keys.
