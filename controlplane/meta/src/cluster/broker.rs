@@ -42,7 +42,7 @@ pub struct BrokerSpec {
     pub disk_id: String,
     /// SHA-256 of the certificate it shows other brokers, in lower-case hex. No two brokers share one.
     pub fingerprint: String,
-    /// Whether it has the records of a cluster that is not formed yet, or expects no other broker that could have them.
+    /// Whether its data directory holds a stream or a cache.
     #[serde(default)]
     pub standalone_data: bool,
     /// The share of a divided backup that was restored into its data directory.
@@ -63,9 +63,6 @@ pub struct Registration {
     /// broker gets this id back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker_id: Option<BrokerId>,
-    /// Whether its data directory holds no stream or cache.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub empty_disk: bool,
 }
 
 impl From<BrokerSpec> for Registration {
@@ -74,7 +71,6 @@ impl From<BrokerSpec> for Registration {
             spec,
             features: super::features(),
             broker_id: None,
-            empty_disk: false,
         }
     }
 }

@@ -123,7 +123,7 @@ impl Cluster {
 
     /// Whether the records of its streams are in a restored directory, whose broker has not registered yet.
     #[must_use]
-    pub const fn awaits_restored_data(&self) -> bool {
+    const fn awaits_restored_data(&self) -> bool {
         self.awaits_restored_data
     }
 

@@ -46,21 +46,12 @@ impl Catalogue {
         if broker.is_too_old() {
             return Err(ClusterConflict::ReleaseTooOld.into());
         }
-        // If durable streams or caches exist, their records are on a standalone broker, and only that broker may found
-        // the cluster. An empty broker would serve them without their records.
-        let has_data = || {
-            self.streams().any(|stream| stream.durable) || self.caches().any(|cache| cache.durable)
-        };
-        // Earlier releases served a single node without registering it, so its streams may have records although the
-        // cluster is not formed. A ledger that this release began has a retention of audit rows from its first entry.
-        let is_upgraded = self.audit_retention.seconds.is_none();
-        let may_found = spec.standalone_data && !(is_upgraded && registration.empty_disk);
+        let may_found = || spec.standalone_data || !self.has_records_elsewhere();
         let has_all_shares = self.cluster.admit_share(&broker)?;
         let founder =
-            !self.cluster.is_formed() && has_all_shares.unwrap_or_else(|| may_found || !has_data());
+            !self.cluster.is_formed() && has_all_shares.unwrap_or_else(may_found);
         let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
-        // Only a new cluster gets an id. A standalone node with data gets none, because clients already know it by its
-        // old id.
+        // A founder with records gets no id for its cluster, because clients already know it by the default one.
         let is_new = founder && !spec.standalone_data;
         Ok(changed.then_some(Event::BrokerRegistered {
             broker,
@@ -68,6 +59,16 @@ impl Catalogue {
             cluster_id: is_new.then(|| spec.disk_id.chars().take(CLUSTER_ID_CHARS).collect()),
             assigned: Vec::new(),
         }))
+    }
+
+    /// Whether a broker that has not registered may have records, so that only that broker may found the cluster. An
+    /// empty one would serve the streams and caches without them.
+    fn has_records_elsewhere(&self) -> bool {
+        // Earlier releases served a single node without registering it. A ledger that this release began has a retention
+        // of audit rows from its first entry.
+        let is_upgraded = self.audit_retention.seconds.is_none();
+        (is_upgraded || self.cluster.awaits_restored_data())
+            && (self.streams().any(|it| it.durable) || self.caches().any(|it| it.durable))
     }
 }
 

@@ -75,10 +75,7 @@ pub(in crate::server) async fn join(
     let id_file = root.join(DIRECTORY).join(ID_FILE);
     let id = remembered_id(disk, &id_file, replicas.fingerprint());
     let has_joined = id.is_some() && follower.current().cluster().is_formed();
-    // A broker that expects no others founds its cluster even without a record, unless the records are elsewhere.
-    let founds_alone =
-        config.peer_listen.is_none() && !follower.current().cluster().awaits_restored_data();
-    let empty_disk =
+    let is_empty =
         data_dir::logs(disk, root)?.is_empty() && data_dir::cache_logs(disk, root)?.is_empty();
     let spec = BrokerSpec {
         restored_share: restored_share(disk, root, has_joined)?,
@@ -93,11 +90,10 @@ pub(in crate::server) async fn join(
         // The peer key is created together with the stored replication state, so its fingerprint identifies the disk.
         disk_id: replicas.fingerprint().to_owned(),
         fingerprint: replicas.fingerprint().to_owned(),
-        standalone_data: founds_alone || !empty_disk,
+        standalone_data: !is_empty,
     };
     let registration = Registration {
         broker_id: id,
-        empty_disk,
         ..spec.into()
     };
     // Use weak references, so that the heartbeats do not keep the journal of a stopped broker open.
