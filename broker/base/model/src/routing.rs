@@ -103,6 +103,13 @@ pub fn transaction_shard(tenant: &str, id: &str) -> ShardIndex {
     kafka_group_shard(tenant, id)
 }
 
+/// The shard that knows a job's id. `shards` is the number with which the stream was created, so that no id ever moves.
+#[must_use]
+pub fn job_home(id: &[u8], shards: u32) -> ShardIndex {
+    let shard = key_hash(id) % u64::from(shards.max(1));
+    ShardIndex(u32::try_from(shard).unwrap_or(0))
+}
+
 /// The native hash of a key: 64-bit FNV-1a, followed by a finaliser that mixes all the bits. FNV alone distributes the
 /// low bits poorly for short keys.
 #[must_use]

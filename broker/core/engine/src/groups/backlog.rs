@@ -23,7 +23,7 @@ pub(super) struct Backlog {
     ready: BTreeSet<(u64, u64)>,
 }
 
-/// Where to look for a key's records. Only checkpoints store how far `from` has advanced, so a replay may find a lower
+/// The range of offsets that holds a key's backlog records. Only checkpoints store how far `from` has advanced, so a replay may find a lower
 /// one, or a cursor without records. That costs a longer search, and changes nothing else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cursor {
@@ -160,10 +160,7 @@ impl Backlog {
     }
 
     pub(super) fn encode(&self, out: &mut Writer) {
-        let mut bitmap = Vec::with_capacity(self.bytes());
-        // Writing to memory cannot fail.
-        let _ = self.offsets.serialize_into(&mut bitmap);
-        out.bytes(&bitmap);
+        out.bitmap(&self.offsets);
         out.number(self.cursors.len() as u64);
         for (key, cursor) in &self.cursors {
             for number in [*key, cursor.from, cursor.last] {
@@ -174,7 +171,7 @@ impl Backlog {
 
     /// Returns `None` if the fields are malformed. Pass the result to [`Self::extend`], which finds the ready keys.
     pub(super) fn decode(fields: &mut Fields) -> Option<Self> {
-        let offsets = RoaringTreemap::deserialize_from(&*fields.bytes()?).ok()?;
+        let offsets = fields.bitmap()?;
         let cursors = fields.pairs(|it| {
             let (key, from, last) = (it.number()?, it.number()?, it.number()?);
             Some((key, Cursor { from, last }))

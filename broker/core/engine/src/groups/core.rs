@@ -9,6 +9,7 @@ use felix_model::{Offset, TimeMs};
 use super::io::{Effect, FeedId, LogKind, Moment, ReadId, RecordToRead};
 use super::limits;
 use super::log::GroupLogWriter;
+use super::queue::{JobRead, Queue};
 use super::request::{GroupReply, Holder, Outcome, Poll, SettleRefused, Ticket};
 use super::sharing::Outbox;
 use crate::options::CommitWhen;
@@ -52,6 +53,8 @@ pub(super) enum Timer {
     Rate(GroupId),
     Share(GroupId),
     Schedules,
+    /// A wait for a job's end is over.
+    Job(Ticket),
 }
 
 /// Which records a poll takes.
@@ -114,6 +117,10 @@ pub(super) enum Reading {
     Owner(super::request::ScheduleId),
     /// Scheduled records that are due, or their shelves.
     Schedule(super::schedule::ScheduleRead),
+    /// A job's owner, progress or result.
+    Job(Box<JobRead>),
+    /// Old jobs, to copy them into the group log.
+    Copies(GroupId),
 }
 
 /// The place of one record's result in a worker's request.
@@ -199,6 +206,7 @@ pub(super) struct Core {
     /// This shard's number, if it was added after its stream was created.
     pub(super) added_shard: Option<u32>,
     pub(super) outbox: Outbox,
+    pub(super) queue: Queue,
     names: u64,
     pub(super) effects: Vec<Effect>,
 }
@@ -231,6 +239,7 @@ impl Core {
             feeds: BTreeMap::new(),
             added_shard: None,
             outbox: Outbox::new(),
+            queue: Queue::default(),
             names: 0,
             effects: Vec::new(),
         }
@@ -257,6 +266,11 @@ impl Core {
         self.moment.wall
     }
 
+    /// The offset after the stream's last committed record.
+    pub(super) fn stream_end(&self) -> u64 {
+        self.moment.tail.max(self.stream_committed).0
+    }
+
     pub(super) fn observe(&mut self, moment: Moment) {
         let now = moment.now.max(self.moment.now);
         self.moment = Moment { now, ..moment };
@@ -275,6 +289,11 @@ impl Core {
                 answer,
             });
         }
+    }
+
+    /// Sends an answer that depends on no change to the group log.
+    pub(super) fn answer_now(&mut self, ticket: Ticket, answer: GroupReply) {
+        self.effects.push(Effect::Answer { ticket, answer });
     }
 
     pub(super) fn written(&mut self, end: Offset) {

@@ -33,6 +33,8 @@ impl RecentCounts {
         let (done, retried, dead) = match change {
             Change::Finished(runs) => (runs.iter().map(|run| run.count).sum(), 0, 0),
             Change::Receipt { .. } => (1, 0, 0),
+            // Any other end follows the change that finished its job, and an adopted one has another time.
+            Change::Ended(ended) if ended.result.is_some() && ended.at == at => (1, 0, 0),
             Change::Returned(jobs) => (0, jobs.len() as u64, 0),
             Change::DeadLetter(_) => (0, 0, 1),
             _ => return,

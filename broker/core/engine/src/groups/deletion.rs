@@ -31,6 +31,9 @@ impl Deletion {
 
 impl Groups {
     pub(super) fn delete(&mut self, ticket: Ticket, name: GroupName) {
+        if self.core.queue.is_group(&name) {
+            return self.refuse(ticket, GroupRefused::QueueGroup);
+        }
         let mut existed = false;
         if let Some(id) = self.names.remove(&name)
             && let Some(mut group) = self.groups.remove(&id)

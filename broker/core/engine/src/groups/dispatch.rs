@@ -9,6 +9,7 @@ use super::io::Moment;
 use super::log::{Change, kind};
 use super::request::{
     DeadLetterSelection, GroupName, GroupRefused, GroupReply, GroupRequest, Poll, SeekTo, Ticket,
+    Verb,
 };
 use super::{Groups, Retained, ShardSettings, limits};
 
@@ -53,6 +54,18 @@ impl Groups {
                     return self.refuse(ticket, too_many(count));
                 }
                 let name = settle.group.clone();
+                let tracked = if let Verb::Complete { keep_ms, .. } = settle.verb {
+                    self.track_if_used(&name, keep_ms)
+                } else if matches!(settle.verb, Verb::Progress(_))
+                    && !self.core.queue.table.tracks(&name)
+                {
+                    self.track_if_used(&name, None)
+                } else {
+                    Ok(())
+                };
+                if let Err(refused) = tracked {
+                    return self.refuse(ticket, refused);
+                }
                 self.with_group(ticket, &name, |group, core| {
                     group.settle(core, ticket, settle);
                 });
@@ -131,6 +144,7 @@ impl Groups {
                 offset,
                 action,
             } => self.act_on_job(ticket, group, offset.0, action),
+            GroupRequest::Queue(request) => self.ask_queue(ticket, request),
             GroupRequest::Schedule { .. }
             | GroupRequest::FindSchedule { .. }
             | GroupRequest::RunSchedule { .. }
@@ -141,6 +155,11 @@ impl Groups {
                 if !self.schedules.is_loaded() =>
             {
                 self.schedules.defer(&mut self.core, ticket, request);
+            }
+            GroupRequest::Schedule { id, .. } if self.is_job_id(&id) => {
+                let (due, created) = (self.core.wall(), false);
+                self.core
+                    .answer(ticket, GroupReply::Scheduled { due, created });
             }
             GroupRequest::Schedule { id, due, batch } => {
                 self.schedules.add(&mut self.core, ticket, id, due, batch);
@@ -165,7 +184,10 @@ impl Groups {
             }
             GroupRequest::Recurrences => self.core.answer(ticket, self.schedules.recurrences()),
             GroupRequest::Retain(change) => self.retain(ticket, *change),
-            GroupRequest::Cancel { id } => self.schedules.cancel(&mut self.core, ticket, &id),
+            GroupRequest::Cancel { id } => match self.schedules.cancel(&mut self.core, &id) {
+                Ok(existed) => self.core.answer(ticket, GroupReply::Cancelled { existed }),
+                Err(refused) => self.refuse(ticket, refused),
+            },
             GroupRequest::Schedules {
                 after,
                 limit,
@@ -230,7 +252,7 @@ impl Groups {
         }
     }
 
-    fn make(&mut self, name: &GroupName) -> Result<GroupId, GroupRefused> {
+    pub(super) fn make(&mut self, name: &GroupName) -> Result<GroupId, GroupRefused> {
         if let Some(id) = self.names.get(name) {
             return Ok(*id);
         }

@@ -21,6 +21,7 @@ use super::io::ReadId;
 use super::job_notes::JobNotes;
 use super::key_order::KeyOrder;
 use super::log::{Change, Fields, NewDeadLetter, Writer, kind};
+use super::queue::Ending;
 use super::ranges::{Ranges, Run};
 use super::settings::ShardSettings;
 use super::sharing::Share;
@@ -60,7 +61,7 @@ pub(super) struct Fold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Open {
     pub(super) attempts: u32,
-    /// For a dead letter that was queued for redelivery, the offset of its copy in the group log.
+    /// The offset of its copy in the group log. A redriven dead letter has one, and so has an old job of a queue.
     pub(super) kept: Option<u64>,
     pub(super) state: Phase,
     /// When this leader first saw the latest delivery claimed, by the wall clock. It is not stored.
@@ -111,8 +112,17 @@ impl Open {
 impl Fold {
     /// The offset below which every record is finished.
     pub(super) fn position(&self) -> u64 {
+        self.first_unfinished(self.open.keys().next().copied())
+    }
+
+    /// The offset below which every record is finished, or has a copy in the group log.
+    pub(super) fn first_uncopied(&self) -> u64 {
+        let open = self.open.iter().find(|(_, open)| open.kept.is_none());
+        self.first_unfinished(open.map(|(offset, _)| *offset))
+    }
+
+    fn first_unfinished(&self, open: Option<u64>) -> u64 {
         let next = self.ahead.end_of(self.next).unwrap_or(self.next);
-        let open = self.open.keys().next().copied();
         open.into_iter()
             .chain(self.backlog.first())
             .fold(next, u64::min)
@@ -137,6 +147,7 @@ impl Fold {
                     | Change::Paused(_)
                     | Change::Undecided
                     | Change::Cancelled(_)
+                    | Change::Ended(_)
             )
         {
             self.settings.get_or_insert_default();
@@ -250,6 +261,19 @@ impl Fold {
                 });
                 self.notes.add_receipt(*offset, *receipt);
             }
+            Change::Ended(ended) => {
+                let run = Run::of(ended.offset..ended.offset.saturating_add(1));
+                match ended.how {
+                    Ending::Done => self.finish(run),
+                    Ending::Cancelled | Ending::Expired => self.cancel(run),
+                }
+            }
+            Change::Copied { offset, .. } => {
+                if let Some(open) = self.open.get_mut(offset) {
+                    open.kept = Some(group_log);
+                }
+            }
+            Change::Progress { .. } | Change::Tracked => {}
         }
     }
 

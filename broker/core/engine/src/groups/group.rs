@@ -156,6 +156,15 @@ impl Group {
     /// Writes a change to the group log and applies it. First call [`Self::leave`] for every open record that the
     /// change removes.
     pub(super) fn commit(&mut self, core: &mut Core, change: &Change) {
+        if core.queue.is_unused() {
+            self.write(core, change);
+        } else {
+            self.commit_to_queue(core, change);
+        }
+    }
+
+    /// Like [`Self::commit`], but notes no job's end. Returns the change's offset in the group log.
+    pub(super) fn write(&mut self, core: &mut Core, change: &Change) -> u64 {
         let before = self.fold.open.len();
         let error_bytes = self.fold.notes.error_bytes;
         let reason_bytes = self.fold.reason_bytes;
@@ -165,6 +174,8 @@ impl Group {
             .group_log
             .push_change(now, key, change, &mut core.effects);
         self.fold.apply(change, at, now);
+        let has_passed = |offset| self.fold.has_passed(offset);
+        (core.queue.table).apply_change(&self.name, change, at, has_passed);
         for offset in &self.fold.order.unblocked {
             if self.blocked.remove(offset) {
                 self.owed.insert(*offset);
@@ -175,6 +186,7 @@ impl Group {
             (core.error_bytes + self.fold.notes.error_bytes).saturating_sub(error_bytes);
         core.reason_bytes =
             (core.reason_bytes + self.fold.reason_bytes).saturating_sub(reason_bytes);
+        at
     }
 
     /// Removes an open record from the redelivery queue, its delay timer, its claim or its reservation.
@@ -358,6 +370,8 @@ impl Group {
                     | Reading::DeadLetters { .. }
                     | Reading::Schedules { .. }
                     | Reading::Owner(_)
+                    | Reading::Job(_)
+                    | Reading::Copies(_)
                     | Reading::Schedule(_),
                 )
                 | None => {}
@@ -416,6 +430,8 @@ impl Reading {
             Self::DeadLetters { .. }
             | Self::Schedules { .. }
             | Self::Owner(_)
+            | Self::Job(_)
+            | Self::Copies(_)
             | Self::Schedule(_) => None,
         }
     }

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use felix_model::transaction::Control;
 use felix_model::{Offset, Record, TimeMs};
 
+use super::queue::{JobWrite, Pointer};
 use super::request::{GroupReply, GroupRequest, ScheduleId, Ticket};
 use super::reservations::Acks;
 use super::schedule::NewSchedule;
@@ -103,6 +104,8 @@ pub enum Input {
         acks: Acks,
         /// The records that a `Begin` schedules.
         schedules: Vec<NewSchedule>,
+        /// What a `Begin` does to a queue's jobs.
+        jobs: Vec<JobWrite>,
     },
     /// The client no longer waits for this request. A waiting poll ends without claiming records.
     Forget {
@@ -153,8 +156,19 @@ pub enum Input {
     Appended {
         /// The schedule.
         id: ScheduleId,
-        /// The result of the append.
-        outcome: Result<(), AppendRefused>,
+        /// The record's offset, or why it was refused.
+        outcome: Result<Offset, AppendRefused>,
+    },
+    /// Answers [`Effect::AppendJobs`]. The results of all appends must come in the order of their offsets.
+    JobsAppended {
+        append: u64,
+        /// The first record's offset, or why the batch was refused.
+        outcome: Result<Offset, AppendRefused>,
+    },
+    /// What other shards said about the [pointers to check](super::Groups::pointers_to_check).
+    PointersChecked {
+        needed: Vec<Pointer>,
+        unneeded: Vec<Pointer>,
     },
     /// A message from another shard about a group's limits.
     Share(ShareMessage),
@@ -214,6 +228,13 @@ pub enum Effect {
         /// The schedule.
         id: ScheduleId,
         /// A record batch v2 of one record, marked internal.
+        batch: BytesMut,
+    },
+    /// Append a queue's new jobs to the stream. Answered by [`Input::JobsAppended`].
+    AppendJobs {
+        /// Identifies the append in its answer.
+        append: u64,
+        /// A record batch v2, marked internal.
         batch: BytesMut,
     },
     /// The groups have closed, and every request is answered.

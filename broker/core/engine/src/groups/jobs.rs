@@ -32,6 +32,20 @@ pub enum JobState {
     Forgotten,
     /// The offset holds no record.
     Absent,
+    /// A queue's job is not due yet.
+    Scheduled,
+    /// A queue's job did not start in time.
+    Expired,
+}
+
+impl JobState {
+    /// Whether the job runs, or will run without anybody's help.
+    pub(super) fn is_unfinished(self) -> bool {
+        matches!(
+            self,
+            Self::Scheduled | Self::Waiting | Self::Running | Self::Retrying
+        )
+    }
 }
 
 /// An operation on one job.
@@ -63,7 +77,7 @@ pub struct JobView {
 }
 
 impl JobView {
-    fn new(offset: u64, state: JobState) -> Self {
+    pub(super) fn new(offset: u64, state: JobState) -> Self {
         Self {
             offset: Offset(offset),
             state,
@@ -144,7 +158,7 @@ impl Groups {
 }
 
 impl Group {
-    fn job(&self, core: &Core, offset: u64) -> JobView {
+    pub(super) fn job(&self, core: &Core, offset: u64) -> JobView {
         if let Some(open) = self.fold.open.get(&offset) {
             return self.open_job(core, offset, open);
         }
@@ -287,7 +301,7 @@ impl Group {
 }
 
 impl Open {
-    fn job_state(&self) -> JobState {
+    pub(super) fn job_state(&self) -> JobState {
         match self.state {
             Phase::Claimed(_) | Phase::Reserved(_) | Phase::Burying => JobState::Running,
             Phase::Owed | Phase::Fetching(_) if self.attempts == 0 => JobState::Waiting,
@@ -299,7 +313,7 @@ impl Open {
 /// Whether an offset is known to hold no record. The group does not know every marker and aborted record.
 fn is_absent(core: &Core, offset: Offset) -> bool {
     let moment = &core.moment;
-    offset >= moment.tail.max(core.stream_committed)
+    offset.0 >= core.stream_end()
         || (moment.visible_end..moment.tail).contains(&offset)
         || core.skipped.iter().any(|range| range.contains(&offset))
 }

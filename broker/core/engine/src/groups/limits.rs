@@ -192,3 +192,40 @@ pub const COUNTS_PERIOD_MS: u64 = 5 * 60 * 1000;
 
 /// How many such periods a group remembers on each shard. They make a day.
 pub const COUNTS_MAX: usize = 288;
+
+/// How long a queue knows a job after its end, unless it is told otherwise, in milliseconds: a day.
+pub const KEEP_MS: u64 = 24 * 3_600_000;
+
+/// A shorter time could end before a caller has read the result.
+pub const KEEP_MS_MIN: u64 = 1_000;
+
+/// The most jobs with an id or a result that one shard knows. At the limit it refuses new jobs.
+pub const QUEUE_JOBS_MAX: usize = 10_000_000;
+
+/// The most requests that wait for a job's end in one shard.
+pub const JOB_WAITS_MAX: usize = 100_000;
+
+/// The most ids that only memory has. A new leader finds them in the stream.
+pub const UNSAVED_IDS_MAX: usize = 10_000;
+
+/// How long a shard recognises the repeat of a sender's last add, in milliseconds.
+pub const SENDER_MS: u64 = 3_600_000;
+
+/// The most senders that a shard remembers. They must fit into a checkpoint.
+pub const SENDERS_MAX: usize = 100_000;
+
+/// The shortest and the longest pause between two upkeeps of a queue, in milliseconds.
+pub const TEND_MS_MIN: u64 = 100;
+pub const TEND_MS_MAX: u64 = 10_000;
+
+/// The most jobs that one upkeep forgets, so that it does not hold up the shard.
+pub const FORGOTTEN_MAX: usize = 20_000;
+
+/// The most pointers to other shards that are checked at a time.
+pub const POINTERS_CHECKED_MAX: usize = 1_000;
+
+/// The most jobs that one page of a queue's listing looks at.
+pub const LISTING_LOOKS_MAX: usize = 100_000;
+
+/// The most ended attempts that wait to be counted in the metrics.
+pub const ENDED_ATTEMPTS_MAX: usize = 100_000;

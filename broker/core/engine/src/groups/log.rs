@@ -27,7 +27,8 @@
 //! 21 advanced     due ms                the next run of a recurring schedule, or a job that is run early
 //! 22 retained     start, covers commits, count, (offset, append ms)*, keys from, count, (key, digest, offset, ms)*
 //! 23 control      at ms, a transaction's `Begin` or marker as a control batch, count, (group, runs)*,
-//!                 and if it schedules records: count, (id, due ms, record batch v2 of one record)*
+//!                 and if it schedules records: count, (id, due ms, record batch v2 of one record)*,
+//!                 and if it changes jobs: count, intents                 (see `queue/transaction.rs`)
 //! 24 shelf        0 waiting or 1 fired, count, (offset of a shelf that it replaces)*, jobs     (see `schedule/shelf.rs`)
 //! 25 unshelved    shelf's offset, position, due ms, offset of the record 16, size       (key: the schedule's id)
 //! 26 paused       1, or 0 to resume
@@ -44,7 +45,17 @@
 //! 37 shelf state  0 waiting or 1 fired, offset, jobs, size, count, (index, 64 bits that mark the jobs that left)*
 //! 38 backlog      the fields of 14, a 64-bit Roaring bitmap of the offsets that enter the backlog,
 //!                 count, (key hash, first offset, last offset)*       in a checkpoint, it follows its group's 33
+//! 39 ended        offset, 0 done or 1 cancelled or 2 expired, attempts, at ms, offset of the record's copy?,
+//!                 0, or 1 and a result: 0, or 1 and its bytes            finishes the job
+//! 40 progress     offset, attempts, bytes
+//! 41 copied       offset, record batch v2 of one record      an unfinished job no longer needs the stream
+//! 42 tracked                            the queue keeps the ends of this group's jobs
+//! 43 job id       0, offset, expiry ms?; or 1, cancelled at ms, offset of the record 16?; or 2, at ms, shard?  (key: the id)
+//! 44 index        keep ms, offset below which all ids are stored, count, (at ms, first needed offset)*,
+//!                 count, (sender, request, at ms, count, (index, jobs, first offset?)*)*
+//! 45 live         count, tracked groups, a bitmap of the earlier records that the queue needs      only in a checkpoint
 //!
+//! x? = 0 for nothing, or else x + 1
 //! runs = count, (gap since the end of the run before, length)*
 //! ```
 
@@ -63,6 +74,7 @@ pub(super) use self::batches::GroupLogWriter;
 use self::fields::VERSION;
 pub(super) use self::fields::{Fields, Writer};
 use super::backlog::Backlog;
+use super::queue::{Ended, QueueRecord};
 use super::ranges::Run;
 use super::reservations::ControlRecord;
 use super::sharing::Share;
@@ -117,6 +129,17 @@ pub(super) enum Change {
         offset: u64,
         receipt: u64,
     },
+    Ended(Ended),
+    Progress {
+        offset: u64,
+        attempts: u32,
+        value: Bytes,
+    },
+    Copied {
+        offset: u64,
+        batch: Bytes,
+    },
+    Tracked,
 }
 
 /// A dead letter as it is written to the group log.
@@ -171,6 +194,7 @@ pub(super) enum Entry {
     RetentionState(Retained),
     Control(ControlRecord),
     Gate(Gate),
+    Queue(Bytes, QueueRecord),
 }
 
 /// Why a record of the group log cannot be decoded.
@@ -242,14 +266,15 @@ pub(super) fn read_schedule(found: RecordRead) -> Option<(ScheduleId, Record)> {
     ScheduleId::new(&id).ok().zip(decode_single(&batch))
 }
 
-/// The part of a group log record that answers a read: the stream record in a dead letter, or the whole record of a
-/// schedule or a shelf.
+/// The part of a group log record that answers a read: the copy of a stream record, or the whole record of a
+/// schedule, a shelf, a progress or a result.
 pub(super) fn read_stored(at: Offset, group_log: &Record) -> Option<Record> {
     match Entry::read(at, group_log).ok()? {
         Entry::Group(_, Change::DeadLetter(letter)) => decode_single(&letter.batch),
-        Entry::Schedule(_, ScheduleChange::Scheduled { .. }) | Entry::Shelf(_) => {
-            Some(group_log.clone())
-        }
+        Entry::Group(_, Change::Copied { batch, .. }) => decode_single(&batch),
+        Entry::Schedule(_, ScheduleChange::Scheduled { .. })
+        | Entry::Shelf(_)
+        | Entry::Group(_, Change::Ended(_) | Change::Progress { .. }) => Some(group_log.clone()),
         Entry::Group(..)
         | Entry::Schedule(..)
         | Entry::Checkpoint
@@ -259,8 +284,23 @@ pub(super) fn read_stored(at: Offset, group_log: &Record) -> Option<Record> {
         | Entry::Retained(_)
         | Entry::RetentionState(_)
         | Entry::Control(_)
-        | Entry::Gate(_) => None,
+        | Entry::Gate(_)
+        | Entry::Queue(..) => None,
     }
+}
+
+/// The progress or the result in a record of the group log.
+pub(super) fn read_job_value(record: &Record) -> Option<Bytes> {
+    let Entry::Group(_, change) = Entry::read(record.offset, record).ok()? else {
+        return None;
+    };
+    if let Change::Progress { value, .. } = change {
+        return Some(value);
+    }
+    let Change::Ended(ended) = change else {
+        return None;
+    };
+    ended.result?
 }
 
 pub(super) mod kind {
@@ -302,6 +342,13 @@ pub(super) mod kind {
     pub(in super::super) const GATE: u8 = 36;
     pub(in super::super) const SHELF_STATE: u8 = 37;
     pub(in super::super) const BACKLOG: u8 = 38;
+    pub(in super::super) const ENDED: u8 = 39;
+    pub(in super::super) const PROGRESS: u8 = 40;
+    pub(in super::super) const COPIED: u8 = 41;
+    pub(in super::super) const TRACKED: u8 = 42;
+    pub(in super::super) const JOB_ID: u8 = 43;
+    pub(in super::super) const INDEX: u8 = 44;
+    pub(in super::super) const LIVE: u8 = 45;
 }
 
 impl Change {
@@ -398,6 +445,26 @@ impl Change {
                 out.number(*offset);
                 out.number(*receipt);
             }
+            Self::Ended(ended) => {
+                out.kind(kind::ENDED);
+                ended.encode(out);
+            }
+            Self::Progress {
+                offset,
+                attempts,
+                value,
+            } => {
+                out.kind(kind::PROGRESS);
+                out.number(*offset);
+                out.number((*attempts).into());
+                out.bytes(value);
+            }
+            Self::Copied { offset, batch } => {
+                out.kind(kind::COPIED);
+                out.number(*offset);
+                out.bytes(batch);
+            }
+            Self::Tracked => out.kind(kind::TRACKED),
         }
     }
 
@@ -458,6 +525,17 @@ impl Change {
                 offset: fields.number()?,
                 receipt: fields.number()?,
             },
+            kind::ENDED => Self::Ended(Ended::decode(fields)?),
+            kind::PROGRESS => Self::Progress {
+                offset: fields.number()?,
+                attempts: fields.small()?,
+                value: fields.bytes()?,
+            },
+            kind::COPIED => Self::Copied {
+                offset: fields.number()?,
+                batch: fields.bytes()?,
+            },
+            kind::TRACKED => Self::Tracked,
             _ => return None,
         })
     }
@@ -547,13 +625,19 @@ impl Entry {
         }
         let key = || record.key.clone().ok_or_else(malformed);
         match kind {
-            kind::DELIVERED..=kind::STARTED | kind::PAUSED..=kind::SHARE | kind::BACKLOG => {
+            kind::DELIVERED..=kind::STARTED
+            | kind::PAUSED..=kind::SHARE
+            | kind::BACKLOG..=kind::TRACKED => {
                 let change = Change::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Group(key()?, change))
             }
             kind::SCHEDULED..=kind::ADVANCED | kind::UNSHELVED => {
                 let planned = ScheduleChange::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Schedule(key()?, planned))
+            }
+            kind::JOB_ID..=kind::LIVE => {
+                let queue = QueueRecord::decode(kind, &mut fields).ok_or_else(malformed)?;
+                Ok(Self::Queue(record.key.clone().unwrap_or_default(), queue))
             }
             kind::CHECKPOINT => Ok(Self::Checkpoint),
             kind::GROUP => Ok(Self::GroupState(key()?, fields)),

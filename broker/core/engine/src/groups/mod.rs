@@ -12,7 +12,7 @@
 //! `fold.rs` holds the durable state, and `log.rs` defines its format. The other main modules handle polls
 //! (`serve.rs`), acks (`settle.rs`), retries (`retry.rs`, `suspects.rs`), ordering by key (`select.rs`, `backlog.rs`), a
 //! group's limits (`settings.rs`, `sharing.rs`), transactions (`reservations.rs`), operations on single jobs
-//! (`jobs.rs`) and scheduled records (`schedule.rs`).
+//! (`jobs.rs`), scheduled records (`schedule.rs`) and the ids and results of a queue (`queue/`).
 //!
 //! The guarantees:
 //!
@@ -41,6 +41,7 @@ pub mod limits;
 mod log;
 mod page;
 mod permits;
+mod queue;
 mod ranges;
 mod refill;
 mod replay;
@@ -69,6 +70,10 @@ pub use io::{Effect, FeedEnd, FeedId, Input, LogKind, Moment, ReadId, RecordRead
 pub use jobs::{JobAction, JobState, JobView};
 pub use log::GroupLogRefused;
 pub use permits::Permits;
+pub use queue::{
+    Added, AdoptedJob, EndedAttempt, FoundJob, JobId, JobName, JobPart, JobWrite, JobWriteAction,
+    NewJob, Pointer, QueueCall, QueueCounts, QueueReply, QueueRequest, QueueSettings,
+};
 pub use replay::{LiveRecords, Replay};
 pub use request::{
     BadGroupName, DeadLetterSelection, DeadLetterView, Delivery, Description, GroupName,
@@ -169,9 +174,16 @@ impl Groups {
         effects.append(&mut self.core.effects);
         self.core.effects = std::mem::take(effects);
         self.core.observe(moment);
+        if self.stopped.is_none() {
+            self.prepare_queue();
+        }
         self.advance(input);
+        if self.stopped.is_none() {
+            self.resume_queue();
+        }
         if self.core.crowded && self.stopped.is_none() {
             self.share();
+            self.resume_queue();
         }
         *effects = std::mem::take(&mut self.core.effects);
     }
@@ -198,16 +210,18 @@ impl Groups {
             return None;
         }
         let idle = (!self.core.feeds.is_empty()).then_some(self.idle_at);
-        let times = [self.core.next_timer(), idle];
+        let times = [self.core.next_timer(), idle, self.core.queue.tend_at];
         times.into_iter().flatten().min()
     }
 
-    /// When to pass in an [`Input::Timeout`] for the next schedule, by the wall clock ([`Moment::wall`]).
+    /// When to pass in an [`Input::Timeout`] for the next schedule or expiry, by the wall clock ([`Moment::wall`]).
     pub fn next_schedule(&self) -> Option<TimeMs> {
         if self.stopped.is_some() {
             return None;
         }
-        self.schedules.next_due()
+        let due = self.schedules.next_due();
+        let due = due.filter(|_| !self.schedules.awaits_cancellation(&self.core));
+        due.into_iter().chain(self.next_expiry()).min()
     }
 
     /// The run that an [`Effect::Append`] carries, if its schedule recurs.
@@ -301,7 +315,8 @@ impl Groups {
                 control,
                 acks,
                 schedules,
-            } => self.control(ticket, control, &acks, schedules),
+                jobs,
+            } => self.control(ticket, control, &acks, schedules, jobs),
             Input::Forget { ticket } => self.stop_waiting(ticket),
             Input::Fed { feed, batches } => {
                 if let Some(group) = self.fed(feed)
@@ -341,8 +356,15 @@ impl Groups {
                 WriteFailure::Io | WriteFailure::Poisoned => GroupRefused::OutcomeUnknown,
             }),
             Input::Appended { id, outcome } => {
+                if let Ok(offset) = outcome
+                    && let Some(job) = self.schedules.take_job(&id)
+                {
+                    self.index(offset.0, job);
+                }
                 self.schedules.appended(&mut self.core, id, outcome);
             }
+            Input::JobsAppended { append, outcome } => self.jobs_appended(append, outcome),
+            Input::PointersChecked { needed, unneeded } => self.pointers_checked(needed, &unneeded),
             Input::Share(message) => self.handle_share(&message),
             Input::Timeout => self.timeout(),
             Input::Checkpoint => self.write_checkpoint(),
@@ -371,6 +393,8 @@ impl Groups {
             | Input::LaneFlushed { .. }
             | Input::LaneFailed { .. }
             | Input::Appended { .. }
+            | Input::JobsAppended { .. }
+            | Input::PointersChecked { .. }
             | Input::Share(_)
             | Input::Timeout
             | Input::Checkpoint => {}
@@ -415,6 +439,7 @@ impl Groups {
         // Queued writes may still reach the group log, but they can no longer be confirmed.
         self.core.refuse_held(refused);
         let refused = refused.untouched();
+        self.stop_queue(refused);
         let deferred = self.schedules.take_deferred().into_iter();
         let deferred = deferred.map(|(ticket, _)| ticket);
         for ticket in deferred.chain(self.schedules.abandon_checks()) {
@@ -433,13 +458,16 @@ impl Groups {
         for (_, reading) in std::mem::take(&mut self.core.reads) {
             if let Reading::DeadLetters { ticket, .. } | Reading::Schedules { ticket, .. } = reading
             {
-                let answer = GroupReply::Refused(refused);
-                self.core.effects.push(Effect::Answer { ticket, answer });
+                self.core.answer_now(ticket, GroupReply::Refused(refused));
+            } else if let Reading::Job(read) = reading {
+                self.core
+                    .answer_now(read.ticket, GroupReply::Refused(refused));
             }
         }
     }
 
     fn stop_waiting(&mut self, ticket: Ticket) {
+        self.forget_queue_request(ticket);
         if let Some(id) = self.core.polls.get(&ticket)
             && let Some(group) = self.groups.get_mut(id)
         {
@@ -483,6 +511,8 @@ impl Groups {
             Some(Reading::Schedules { ticket, listing }) => {
                 self.core.answer(ticket, listing.answer(found));
             }
+            Some(Reading::Job(read)) => self.job_was_read(*read, found),
+            Some(Reading::Copies(group)) => self.copies_were_read(group, found),
             Some(Reading::Owner(id)) => self.owner_was_read(&id, found),
             Some(Reading::Schedule(read)) => {
                 self.schedules.was_read(&mut self.core, read, found);
@@ -532,10 +562,12 @@ impl Groups {
                         group.rested(&mut self.core, offset);
                     }
                 }
+                Timer::Job(ticket) => self.end_wait(ticket),
                 Timer::Schedules => self.schedules.is_backing_off = false,
             }
         }
         self.schedules.fire(&mut self.core);
+        self.tend_queue();
         let now = self.core.now();
         if now >= self.idle_at {
             self.idle_at = now.plus(limits::IDLE_MS / 10);

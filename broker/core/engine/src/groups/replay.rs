@@ -1,16 +1,19 @@
 //! Replays the group log, writes checkpoints, and decides what compaction may drop.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use felix_model::{BatchHeader, Offset, Record, Records, TimeMs};
+use roaring::RoaringTreemap;
 
 use super::core::{Core, GroupId};
 use super::deletion::Deletion;
 use super::fold::Fold;
 use super::group::Group;
 use super::io::Moment;
-use super::log::{self, Change, Entry, GroupLogRefused, Writer, kind};
+use super::log::{self, Change, Entry, GroupLogRefused, ScheduleChange, Writer, kind};
+use super::queue::{Intents, JobTag, QueueRecord, Table};
 use super::request::{GroupName, ScheduleId};
 use super::reservations::Reservations;
 use super::schedule::{InDoubt, Schedules, ShelvedRecords};
@@ -26,6 +29,13 @@ pub struct Replay {
     schedules: Schedules,
     retained: Retained,
     reservations: Reservations,
+    table: Table,
+    intents: Intents,
+    /// The records before the latest checkpoint that the table needs.
+    earlier: RoaringTreemap,
+    has_new_earlier: bool,
+    /// The jobs that were found in the stream.
+    unindexed: Vec<(Offset, JobTag)>,
     checkpoint: u64,
     bytes_since_checkpoint: usize,
     stream_committed: Offset,
@@ -42,6 +52,11 @@ impl Replay {
             schedules: Schedules::default(),
             retained: Retained::default(),
             reservations: Reservations::default(),
+            table: Table::default(),
+            intents: Intents::default(),
+            earlier: RoaringTreemap::new(),
+            has_new_earlier: false,
+            unindexed: Vec::new(),
             checkpoint: 0,
             bytes_since_checkpoint: 0,
             stream_committed: Offset::ZERO,
@@ -61,7 +76,7 @@ impl Replay {
         self.stream_committed = committed;
     }
 
-    /// Whether a batch is a checkpoint. A replay that begins there needs no earlier batch.
+    /// Whether a batch is a checkpoint. A replay may begin there.
     pub fn is_checkpoint(batch: &Bytes) -> bool {
         BatchHeader::parse(batch).is_ok_and(|header| !header.is_control())
             && log::decode_single(batch).is_some_and(|first| {
@@ -89,33 +104,111 @@ impl Replay {
         Ok(())
     }
 
+    /// After a checkpoint, the offsets before it that a queue still needs. Pass their batches to
+    /// [`Self::earlier_batch`] before the batch that follows the checkpoint.
+    pub fn take_earlier(&mut self) -> Option<Range<Offset>> {
+        std::mem::take(&mut self.has_new_earlier).then_some(())?;
+        Some(Offset(self.earlier.min()?)..Offset(self.earlier.max()? + 1))
+    }
+
+    /// Applies a batch of [`Self::take_earlier`].
+    ///
+    /// # Errors
+    /// As for [`Self::batch`].
+    pub fn earlier_batch(&mut self, batch: &Bytes) -> Result<(), GroupLogRefused> {
+        let header = BatchHeader::parse(batch)?;
+        let mut needed = self.earlier.iter();
+        needed.advance_to(header.base().0);
+        if header.is_control() || needed.next().is_none_or(|at| at >= header.next_offset().0) {
+            return Ok(());
+        }
+        for record in Records::new(batch)? {
+            let record = record?;
+            let at = record.offset;
+            if !self.earlier.contains(at.0) {
+                continue;
+            }
+            let entry = Entry::read(at, &record)?;
+            if let Entry::Queue(key, queue) = &entry {
+                self.table.apply(key, queue, at.0);
+            } else if let Entry::Group(name, change) = &entry {
+                let name = group(name).ok_or(GroupLogRefused::Malformed { at })?;
+                self.table.apply_change(&name, change, at.0, |_| true);
+            }
+        }
+        Ok(())
+    }
+
+    /// If the shard has a queue, the offset from which the stream may have jobs that the group log does not know. Pass
+    /// the stream's batches from there to [`Self::stream_batch`].
+    pub fn unindexed_from(&self) -> Option<Offset> {
+        let saved = Offset(self.table.saved);
+        let from = self.cut.map_or(saved, |cut| cut.min(saved));
+        self.table.is_tracking().then_some(from)
+    }
+
+    /// Looks for jobs in a batch of the stream.
+    ///
+    /// # Errors
+    /// The batch cannot be read.
+    pub fn stream_batch(&mut self, batch: &Bytes) -> Result<(), GroupLogRefused> {
+        let header = BatchHeader::parse(batch)?;
+        if header.is_control() || !header.is_internal() {
+            return Ok(());
+        }
+        for record in Records::new(batch)? {
+            let record = record?;
+            if Some(record.offset) >= self.unindexed_from() {
+                let tag = JobTag::in_stream(&record);
+                self.unindexed.extend(tag.map(|tag| (record.offset, tag)));
+            }
+        }
+        Ok(())
+    }
+
     fn record(&mut self, record: &Record) -> Result<(), GroupLogRefused> {
         let at = record.offset;
         let malformed = || GroupLogRefused::Malformed { at };
+        let time = TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
         match Entry::read(at, record)? {
             Entry::Group(name, change) => {
                 let name = group(&name).ok_or_else(malformed)?;
-                let time = TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
+                let fold = self.folds.entry(name.clone()).or_default();
+                fold.apply(&change, at.0, time);
+                let has_passed = |offset| fold.has_passed(offset);
+                self.table.apply_change(&name, &change, at.0, has_passed);
                 if change == Change::Deleted {
                     self.folds.remove(&name);
                     self.deleted_at.insert(name, time);
                 } else {
                     self.deleted_at.remove(&name);
-                    self.folds
-                        .entry(name)
-                        .or_default()
-                        .apply(&change, at.0, time);
                 }
             }
             Entry::Schedule(id, planned) => {
                 let id = ScheduleId::new(&id).map_err(|_| malformed())?;
+                if let ScheduleChange::Scheduled { batch, .. } = &planned
+                    && self.table.is_tracking()
+                    && let Some(tag) = log::decode_single(batch).as_ref().and_then(JobTag::of)
+                {
+                    match tag.stamp {
+                        Some(stamp) => self.table.senders.note(stamp, None, time),
+                        None => self.intents.note_scheduled(&id),
+                    }
+                }
                 self.schedules.apply(id, &planned, at.0);
+            }
+            Entry::Queue(key, queue) => {
+                self.table.apply(&key, &queue, at.0);
+                if let QueueRecord::Live { records, .. } = queue {
+                    (self.earlier, self.has_new_earlier) = (records, true);
+                }
             }
             Entry::Checkpoint => {
                 self.folds.clear();
                 self.schedules = Schedules::default();
                 self.retained = Retained::default();
                 self.reservations = Reservations::default();
+                (self.table, self.intents) = Default::default();
                 self.checkpoint = at.0;
             }
             Entry::GroupState(name, fields) => {
@@ -137,8 +230,12 @@ impl Replay {
             Entry::Retained(change) => self.retained.merge(change),
             Entry::RetentionState(retained) => self.retained = retained,
             Entry::Control(record) => {
-                self.reservations
-                    .replay(record, &mut self.folds, &mut self.schedules);
+                self.reservations.replay(
+                    record,
+                    &mut self.folds,
+                    &mut self.schedules,
+                    &mut self.intents,
+                );
             }
             Entry::Gate(gate) => self.reservations.gate = gate,
         }
@@ -184,6 +281,8 @@ impl Replay {
         let end = self.cut.map_or(committed, |cut| cut.min(committed)).0;
         let core = &mut groups.core;
         core.group_log.bytes_since_checkpoint = self.bytes_since_checkpoint;
+        core.stream_committed = committed;
+        (core.queue.table, core.queue.intents) = (self.table, self.intents);
         if groups.retained.cut(committed) {
             let state = groups.retained.encode(kind::RETENTION);
             core.group_log
@@ -202,6 +301,7 @@ impl Replay {
             let id = GroupId(core.name());
             let mut group = Group::new(id, name.clone(), fold, core);
             let beyond = group.fold.next > end
+                || (core.queue.table.tracks(&name) && core.queue.table.reaches(end))
                 || group.fold.open.range(end..).next().is_some()
                 || group
                     .fold
@@ -222,6 +322,7 @@ impl Replay {
             group.restore(core);
             group.set_share_timer(core);
         }
+        groups.recover_queue(self.unindexed, committed.0);
         groups
     }
 }
@@ -237,17 +338,25 @@ pub struct LiveRecords {
     pub from: Offset,
     refs: BTreeSet<u64>,
     shelved: ShelvedRecords,
+    queue: RoaringTreemap,
 }
 
 impl LiveRecords {
     /// Whether the record at this offset of the group log is needed.
     pub fn keeps(&self, at: Offset) -> bool {
-        at >= self.from || self.refs.contains(&at.0) || self.shelved.contains(at.0)
+        at >= self.from
+            || self.refs.contains(&at.0)
+            || self.shelved.contains(at.0)
+            || self.queue.contains(at.0)
     }
 
     /// The lowest offset that is needed.
     pub fn oldest(&self) -> Offset {
-        let older = [self.refs.first().copied(), self.shelved.oldest()];
+        let older = [
+            self.refs.first().copied(),
+            self.shelved.oldest(),
+            self.queue.min(),
+        ];
         Offset(older.into_iter().flatten().fold(self.from.0, u64::min))
     }
 }
@@ -267,6 +376,7 @@ impl Groups {
             from: Offset(if is_known { self.checkpoint } else { 0 }),
             refs,
             shelved: self.schedules.shelved_records(),
+            queue: self.core.queue.table.live_records().clone(),
         }
     }
 
@@ -294,6 +404,7 @@ impl Groups {
             + self.schedules.bytes()
             + self.schedules.len() as u64 * ENTRY
             + self.retained.bytes()
+            + self.core.queue.table.live_bytes()
     }
 
     pub(super) fn write_checkpoint(&mut self) {
@@ -304,6 +415,7 @@ impl Groups {
             states.extend(group.fold.encode_backlog().map(|backlog| (name, backlog)));
         }
         self.schedules.encode(&mut states);
+        self.core.queue.table.encode(&mut states);
         if self.retained != Retained::default() {
             states.push((Bytes::new(), self.retained.encode(kind::RETENTION)));
         }

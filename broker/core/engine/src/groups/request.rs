@@ -10,7 +10,8 @@ use felix_model::{
 };
 
 use super::{
-    ControlRefused, Cron, JobAction, JobCounts, JobState, JobView, SeekPlan, ShardSettings, limits,
+    ControlRefused, Cron, JobAction, JobCounts, JobState, JobView, QueueReply, QueueRequest,
+    SeekPlan, ShardSettings, limits,
 };
 
 /// The name of a consumer group: 1 to [`limits::NAME_BYTES_MAX`] bytes. Cloning is cheap.
@@ -202,6 +203,8 @@ pub enum GroupRequest {
         offset: Offset,
         action: JobAction,
     },
+    /// Adds, finds or lists the jobs of a queue. Answered by [`GroupReply::Queue`].
+    Queue(Box<QueueRequest>),
     /// Finds a schedule. Answered by [`GroupReply::Due`].
     FindSchedule { id: ScheduleId },
     /// Makes a schedule due at once. Answered by [`GroupReply::Due`].
@@ -305,8 +308,17 @@ pub struct Settle {
 pub enum Verb {
     /// The records are finished.
     Ack,
-    /// The records are finished, and their status shows the receipt.
+    /// The records are finished, and their status shows the receipt. Only workers of release 55996a6f ask for it.
     Finish { receipt: u64 },
+    /// The records are finished, and a queue stores their results.
+    Complete {
+        /// One for each record.
+        results: Vec<Option<Bytes>>,
+        /// As in [`QueueRequest`].
+        keep_ms: Option<u64>,
+    },
+    /// A queue stores how far the attempts have come.
+    Progress(Bytes),
     /// The records are redelivered after a delay.
     Nack {
         /// The delay, capped at [`limits::DELAY_MS_MAX`]. 0 redelivers at once.
@@ -437,6 +449,7 @@ pub enum GroupReply {
     Counts(Vec<(TimeMs, JobCounts)>),
     /// A job's status after the request.
     Job(JobView),
+    Queue(QueueReply),
     /// When a schedule is due; `None` if it is not pending.
     Due(Option<TimeMs>),
     /// The schedule is stored.
@@ -600,6 +613,34 @@ pub enum GroupRefused {
     /// The caller may change only its own schedules.
     #[error("another principal added this schedule; changing it needs group.manage on the stream")]
     NotOwner,
+    /// The caller may see and cancel only its own jobs.
+    #[error(
+        "another principal added this job; seeing it needs group.consume on the queue, and cancelling it group.manage"
+    )]
+    NotJobOwner,
+    /// The shard knows as many jobs as it can.
+    #[error(
+        "the queue's shard has reached its limit of {limit} jobs, including those that have ended; shorten the queue's `keep`, or use a queue with more shards"
+    )]
+    QueueFull {
+        /// [`limits::QUEUE_JOBS_MAX`].
+        limit: usize,
+    },
+    /// The jobs do not fit into one batch.
+    #[error("the jobs are too large for one request; add fewer at once")]
+    JobsTooLarge,
+    /// The add arrived after a later one of the same sender.
+    #[error("the sender has made a later request, so this one adds nothing")]
+    StaleAdd,
+    /// The shard is at its limit of requests that wait for a job's end.
+    #[error("the shard has reached its limit of {limit} waits for jobs; try again")]
+    TooManyWaits {
+        /// [`limits::JOB_WAITS_MAX`].
+        limit: usize,
+    },
+    /// The group is the one that runs a queue's jobs.
+    #[error("the group runs the jobs of a queue; delete the queue instead, or seek past its jobs")]
+    QueueGroup,
     /// A run of the schedule is being appended. Try again in a moment.
     #[error("a run of the schedule is being appended; try again")]
     RunInProgress,

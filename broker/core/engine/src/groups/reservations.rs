@@ -18,6 +18,7 @@ use super::core::Core;
 use super::fold::{Fold, Phase};
 use super::group::{Group, UNKNOWN_HOLDER};
 use super::log::{Fields, Writer, kind};
+use super::queue::{Intent, Intents, JobWrite};
 use super::ranges::Run;
 use super::request::{GroupName, GroupRefused, GroupReply, Holder, Item, Settle, Ticket, Verb};
 use super::schedule::{NewSchedule, Schedules};
@@ -69,6 +70,7 @@ pub(super) struct ControlRecord {
     records: Records,
     /// The records that the transaction schedules.
     schedules: Vec<NewSchedule>,
+    jobs: Vec<Intent>,
 }
 
 impl ControlRecord {
@@ -82,9 +84,13 @@ impl ControlRecord {
             out.bytes(group.as_str().as_bytes());
             out.runs(runs.iter().copied(), runs.len());
         }
-        if !self.schedules.is_empty() {
+        if !self.schedules.is_empty() || !self.jobs.is_empty() {
             out.number(self.schedules.len() as u64);
             self.schedules.iter().for_each(|it| it.encode(&mut out));
+        }
+        if !self.jobs.is_empty() {
+            out.number(self.jobs.len() as u64);
+            self.jobs.iter().for_each(|it| it.encode(&mut out));
         }
         out
     }
@@ -98,6 +104,10 @@ impl ControlRecord {
             schedules: match fields.is_empty() {
                 true => Vec::new(),
                 false => fields.pairs(NewSchedule::decode)?,
+            },
+            jobs: match fields.is_empty() {
+                true => Vec::new(),
+                false => fields.pairs(Intent::decode)?,
             },
         })
     }
@@ -113,8 +123,13 @@ pub(super) struct Reservations {
 }
 
 impl Reservations {
-    /// Applies a control record. Returns the records of the transaction that it ends.
-    fn apply(&mut self, record: ControlRecord, schedules: &mut Schedules) -> Records {
+    /// Applies a control record. Returns the records and the intents of the transaction that it ends.
+    fn apply(
+        &mut self,
+        record: ControlRecord,
+        schedules: &mut Schedules,
+        intents: &mut Intents,
+    ) -> (Records, Vec<Intent>) {
         let producer = record.control.producer.id;
         // Pass a dummy offset. The gate records offsets only to hold back a stream's readers, and the group log has no
         // such readers.
@@ -122,15 +137,17 @@ impl Reservations {
         match record.control.step {
             Step::Begin { .. } => {
                 schedules.reserve(producer, &record.schedules);
+                intents.reserve(producer, record.jobs);
                 self.records.insert(producer, record.records);
             }
             Step::Marker(_) if ends => {
                 schedules.release(producer);
-                return self.records.remove(&producer).unwrap_or_default();
+                let records = self.records.remove(&producer).unwrap_or_default();
+                return (records, intents.release(producer));
             }
             Step::Marker(_) => {}
         }
-        Vec::new()
+        Default::default()
     }
 
     /// Replays a control record. Replaying a commit marker finishes no records, because their `Finished` changes come
@@ -140,6 +157,7 @@ impl Reservations {
         record: ControlRecord,
         folds: &mut BTreeMap<GroupName, Fold>,
         schedules: &mut Schedules,
+        intents: &mut Intents,
     ) {
         let producer = record.control.producer.id;
         for (group, runs) in &record.records {
@@ -147,7 +165,7 @@ impl Reservations {
                 fold.set_state(offsets(runs), Phase::Reserved(producer));
             }
         }
-        for (group, runs) in self.apply(record, schedules) {
+        for (group, runs) in self.apply(record, schedules, intents).0 {
             if let Some(fold) = folds.get_mut(&group) {
                 let reserved = fold.reserved_by(producer, &runs);
                 fold.set_state(offsets(&reserved), Phase::Owed);
@@ -173,17 +191,19 @@ impl Groups {
         control: Control,
         acks: &Acks,
         schedules: Vec<NewSchedule>,
+        jobs: Vec<JobWrite>,
     ) {
-        let may_schedule = self.schedules.is_loaded();
+        let has_intents = self.core.queue.intents.has(control.producer.id);
+        let needs_shelves = has_intents || !schedules.is_empty() || !jobs.is_empty();
         let result = match (self.reservations.gate.judge(&control), control.step) {
             (Ruling::Refuse(refused), _) => Err(ControlRefused::OutOfTurn(refused)),
             (Ruling::Acknowledge, _) => Ok(()),
-            (Ruling::Append, Step::Begin { .. }) if !may_schedule && !schedules.is_empty() => {
+            (Ruling::Append, _) if needs_shelves && !self.schedules.is_loaded() => {
                 let reason = CloseReason::Reopening;
                 Err(ControlRefused::OutOfTurn(AppendRefused::Closed { reason }))
             }
             (Ruling::Append, Step::Begin { .. }) => self
-                .begin(control, acks, schedules)
+                .begin(control, acks, schedules, jobs)
                 .map_err(ControlRefused::Rejected),
             (Ruling::Append, Step::Marker(outcome)) => {
                 self.end(control, outcome);
@@ -198,8 +218,10 @@ impl Groups {
         &mut self,
         control: Control,
         acks: &Acks,
-        schedules: Vec<NewSchedule>,
+        mut schedules: Vec<NewSchedule>,
+        jobs: Vec<JobWrite>,
     ) -> Result<(), Rejection> {
+        schedules.retain(|schedule| !self.is_job_id(&schedule.id));
         let schedules = self.schedules.admit_all(&self.core, schedules);
         let schedules = schedules.map_err(|refused| Rejection {
             kind: RejectionKind::WriteRefused,
@@ -207,12 +229,13 @@ impl Groups {
         })?;
         let mut records = Records::new();
         for (name, items) in acks {
-            let (group, _) = self.find(name).ok_or_else(|| Rejection {
+            let (group, core) = self.find(name).ok_or_else(|| Rejection {
                 kind: RejectionKind::ClaimLost,
                 message: format!("group `{name}` has handed out no record of this shard"),
             })?;
-            records.push((name.clone(), group.check_claims(items)?));
+            records.push((name.clone(), group.check_claims(core, items)?));
         }
+        let jobs = self.plan_jobs(jobs)?;
         for (name, runs) in &records {
             if let Some((group, core)) = self.find(name) {
                 group.reserve(core, control.producer.id, runs);
@@ -225,10 +248,13 @@ impl Groups {
             at,
             records,
             schedules,
+            jobs,
         };
         core.group_log
             .push_flushed(at, &record.encode(), &mut core.effects);
-        self.reservations.apply(record, &mut self.schedules);
+        let intents = &mut core.queue.intents;
+        self.reservations
+            .apply(record, &mut self.schedules, intents);
         Ok(())
     }
 
@@ -240,15 +266,21 @@ impl Groups {
             at,
             records: Records::new(),
             schedules: Vec::new(),
+            jobs: Vec::new(),
         };
         let marker = record.encode();
         let mut schedules = self.schedules.reserved_by(producer);
-        let records = self.reservations.apply(record, &mut self.schedules);
+        let intents = &mut self.core.queue.intents;
+        let (records, jobs) = self
+            .reservations
+            .apply(record, &mut self.schedules, intents);
         // A marker for another transaction of the producer ends nothing.
         schedules.retain(|_| self.reservations.gate.open(producer).is_none());
         // The order in the log matters. A commit writes its schedules and `Finished` changes before the marker.
         // An abort writes the marker before any change to the released records.
+        let has_jobs = !jobs.is_empty();
         if outcome == Outcome::Commit {
+            self.commit_jobs(producer, jobs);
             self.schedules.add_reserved(&mut self.core, schedules);
             for (name, runs) in &records {
                 if let Some((group, core)) = self.find(name) {
@@ -258,6 +290,9 @@ impl Groups {
         }
         let core = &mut self.core;
         core.group_log.push_flushed(at, &marker, &mut core.effects);
+        if has_jobs {
+            self.schedules.fire(core);
+        }
         for (name, runs) in &records {
             if let Some((group, core)) = self.find(name) {
                 group.hand_back(core, &group.fold.reserved_by(producer, runs));
@@ -286,6 +321,7 @@ impl Groups {
                 at,
                 records: records.collect(),
                 schedules: self.schedules.reserved_by(producer),
+                jobs: self.core.queue.intents.of(producer),
             };
             states.push((Bytes::new(), record.encode()));
         }
@@ -295,7 +331,7 @@ impl Groups {
 impl Group {
     /// Checks that a transaction may acknowledge these claims, and returns their offsets. A claim
     /// that expired or was lost in a restart is still accepted until its record is redelivered.
-    fn check_claims(&self, items: &[Item]) -> Result<Vec<Run>, Rejection> {
+    fn check_claims(&self, core: &Core, items: &[Item]) -> Result<Vec<Run>, Rejection> {
         use RejectionKind::{ClaimLost, Conflict};
         let named: BTreeSet<u64> = items.iter().map(|item| item.offset.0).collect();
         for &Item { offset, attempts } in items {
@@ -308,6 +344,9 @@ impl Group {
                 None => (ClaimLost, "was released or handed out again"),
                 Some(Phase::Resting(_) | Phase::Burying) => (ClaimLost, "has failed"),
                 Some(Phase::Reserved(_)) => (Conflict, "is reserved by another transaction"),
+                Some(_) if core.queue.intents.cancels(offset.0) => {
+                    (Conflict, "may be cancelled by another transaction")
+                }
                 Some(Phase::Claimed(_)) if is_early => (Conflict, AFTER_UNFINISHED),
                 Some(Phase::Owed | Phase::Fetching(_)) if is_early => (ClaimLost, AFTER_UNFINISHED),
                 Some(Phase::Claimed(_) | Phase::Owed | Phase::Fetching(_)) => continue,
@@ -361,7 +400,7 @@ impl Group {
             matches!(state, Ok(RecordState::Open(Phase::Reserved(_))))
         };
         !self.parked.is_empty()
-            && !matches!(settle.verb, Verb::Extend { .. })
+            && !matches!(settle.verb, Verb::Extend { .. } | Verb::Progress(_))
             && settle.items.iter().any(is_reserved)
     }
 

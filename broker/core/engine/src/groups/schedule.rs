@@ -11,6 +11,7 @@
 //!
 //! Only a few thousand schedules are held in memory. The others are on shelves (`shelving.rs`).
 
+mod jobs;
 mod list;
 mod owners;
 mod recurring;
@@ -29,7 +30,8 @@ use felix_model::{BatchBuilder, BatchOptions, Offset, Record, TimeMs};
 
 pub(super) use self::list::Listing;
 use self::owners::OwnerChecks;
-use self::recurring::{RUN_HEADER, Recurring};
+pub(super) use self::recurring::RUN_HEADER;
+use self::recurring::Recurring;
 pub use self::reserved::NewSchedule;
 use self::reserved::Reserved;
 pub(super) use self::shelf::ShelvedRecords;
@@ -40,6 +42,7 @@ use super::cron::Cron;
 use super::io::{Effect, LogKind, RecordRead, RecordToRead};
 use super::limits;
 use super::log::{self, Fields, ScheduleChange, Writer, kind};
+use super::queue::JobTag;
 use super::request::{GroupRefused, GroupReply, ScheduleId, Ticket};
 use crate::options::CommitWhen;
 use crate::refused::AppendRefused;
@@ -130,6 +133,8 @@ struct Progress {
     record: Option<Box<Record>>,
     batch: Option<BytesMut>,
     run: Option<RecurringRun>,
+    /// What a queue must know about the record, unless the schedule recurs.
+    job: Option<JobTag>,
 }
 
 /// A run of a recurring schedule that is being appended.
@@ -230,7 +235,12 @@ impl Schedules {
         })
     }
 
-    fn admit(&self, id: &ScheduleId, now: TimeMs, due: TimeMs) -> Result<(), GroupRefused> {
+    pub(super) fn admit(
+        &self,
+        id: &ScheduleId,
+        now: TimeMs,
+        due: TimeMs,
+    ) -> Result<(), GroupRefused> {
         let ahead_ms = due.since(now);
         let limit_ms = limits::SHELVED_MS_MAX;
         if ahead_ms > limit_ms {
@@ -250,25 +260,29 @@ impl Schedules {
         Ok(())
     }
 
-    pub(super) fn cancel(&mut self, core: &mut Core, ticket: Ticket, id: &ScheduleId) {
+    /// Cancels a schedule, and returns whether it was pending.
+    pub(super) fn cancel(
+        &mut self,
+        core: &mut Core,
+        id: &ScheduleId,
+    ) -> Result<bool, GroupRefused> {
         self.unshelve(core, id);
-        let answer = match self.by_id.get(id) {
-            None if self.reserved.due_at(id).is_some() => {
-                GroupReply::Refused(GroupRefused::Reserved)
-            }
-            None => GroupReply::Cancelled { existed: false },
-            Some(schedule) if schedule.data_end.is_some() => {
-                GroupReply::Refused(match schedule.recurring {
-                    Some(_) => GroupRefused::RunInProgress,
-                    None => GroupRefused::BeingAppended,
-                })
-            }
-            Some(_) => {
-                self.commit(core, id.clone(), &ScheduleChange::Cancelled);
-                GroupReply::Cancelled { existed: true }
-            }
+        let Some(schedule) = self.by_id.get(id) else {
+            let is_reserved = self.reserved.due_at(id).is_some();
+            return if is_reserved {
+                Err(GroupRefused::Reserved)
+            } else {
+                Ok(false)
+            };
         };
-        core.answer(ticket, answer);
+        match (&schedule.recurring, schedule.data_end) {
+            (Some(_), Some(_)) => return Err(GroupRefused::RunInProgress),
+            (None, Some(_)) => return Err(GroupRefused::BeingAppended),
+            (None, None) => core.note_cancelled(id, schedule.group_log),
+            (Some(_), None) => {}
+        }
+        self.commit(core, id.clone(), &ScheduleChange::Cancelled);
+        Ok(true)
     }
 
     /// Starts to append the schedules that are due, earliest first.
@@ -289,6 +303,9 @@ impl Schedules {
                 }
                 break;
             }
+            if self.awaits_cancellation(core) {
+                break;
+            }
             let Some(id) = self.pop_due(core.wall()) else {
                 break;
             };
@@ -297,7 +314,7 @@ impl Schedules {
             }
             // Use the committed mark if it is ahead of `tail`. An open transaction holds `tail` back, so an earlier
             // run's record may lie beyond `tail`. Recovery must not mistake that record for this run's.
-            let data_end = core.moment.tail.max(core.stream_committed).0;
+            let data_end = core.stream_end();
             self.commit(core, id.clone(), &ScheduleChange::Firing { data_end });
             let Some(schedule) = self.by_id.get_mut(&id) else {
                 continue;
@@ -366,7 +383,15 @@ impl Schedules {
             owner: owner_of(record),
             payload_bytes: record.value.as_ref().map_or(0, |it| it.len() as u64),
         });
-        match record.and_then(|record| dated(record, id, core.wall(), recurring).ok()) {
+        // The schedule itself has shown that its add took effect, so the stream's record needs no stamp.
+        let tag = record
+            .and_then(JobTag::of)
+            .map(|tag| JobTag { stamp: None, ..tag });
+        let header = tag.as_ref().map(JobTag::encode);
+        let header = header.as_deref().unwrap_or(id.as_bytes());
+        let job = tag.unwrap_or_else(|| JobTag::named(id.clone()));
+        schedule.progress.job = recurring.is_none().then_some(job);
+        match record.and_then(|record| dated(record, header, core.wall(), recurring).ok()) {
             Some(batch) => schedule.progress.batch = Some(batch),
             // Later records pass it, because it may be damaged for good.
             None => {
@@ -401,15 +426,15 @@ impl Schedules {
         &mut self,
         core: &mut Core,
         id: ScheduleId,
-        outcome: Result<(), AppendRefused>,
+        outcome: Result<Offset, AppendRefused>,
     ) {
         match outcome {
-            Ok(()) => {
+            Ok(_) => {
                 self.finish_append(core, id);
                 self.fire(core);
             }
             // The groups are reopened after this failure, and recovery then looks for the record.
-            Err(AppendRefused::OutcomeUnknown) => {}
+            Err(AppendRefused::OutcomeUnknown) => core.queue.is_in_doubt = true,
             Err(_) => self.back_off(core, &id),
         }
     }
@@ -655,16 +680,16 @@ fn count_in_one_read(sizes: impl Iterator<Item = u64>) -> usize {
     fitting.count()
 }
 
-/// Builds the batch to append: the record with the current time, and the schedule's id as its first header.
+/// Builds the batch to append: the record with the current time, and the schedule's id or the job's tag as its first header.
 fn dated(
     record: &Record,
-    id: &ScheduleId,
+    first_header: &[u8],
     now: TimeMs,
     recurring: Option<&Recurring>,
 ) -> Result<BytesMut, BuildRefused> {
     let run = recurring.map(|recurring| recurring.run.0.to_string());
     let own: Vec<(Bytes, Option<Bytes>)> = users_headers(record).collect();
-    let mut headers: Vec<(&[u8], Option<&[u8]>)> = vec![(SCHEDULE_HEADER, Some(id.as_bytes()))];
+    let mut headers: Vec<(&[u8], Option<&[u8]>)> = vec![(SCHEDULE_HEADER, Some(first_header))];
     headers.extend(
         own.iter()
             .map(|(key, value)| (key.as_ref(), value.as_deref())),
@@ -685,11 +710,17 @@ fn dated(
 
 /// The id of the schedule that appended this stream record, or `None` if the record was not scheduled.
 pub fn schedule_of(record: &Record) -> Option<Bytes> {
+    if let Some(tag) = JobTag::of(record) {
+        return tag.id.map(|id| Bytes::copy_from_slice(id.as_bytes()));
+    }
     let (key, value) = record.internal.iter().next()?;
     (key == SCHEDULE_HEADER).then_some(value).flatten()
 }
 
 /// The principal that added a record which still waits. It stands where the appended record has the schedule's id.
 pub fn owner_of(waiting: &Record) -> Option<String> {
-    String::from_utf8(schedule_of(waiting)?.into()).ok()
+    match JobTag::of(waiting) {
+        Some(tag) => Some(tag.owner.as_ref().to_owned()),
+        None => String::from_utf8(schedule_of(waiting)?.into()).ok(),
+    }
 }

@@ -110,6 +110,9 @@ impl Group {
             if self.fold.ahead.contains(offset) || self.fold.open.contains_key(&offset) {
                 continue;
             }
+            if self.expire_early(core, &record) {
+                continue;
+            }
             if size > waiting.poll.record_bytes_max {
                 self.set_aside(core, &record, 0, too_large());
                 continue;

@@ -199,6 +199,8 @@ impl Group {
             | Reading::DeadLetters { .. }
             | Reading::Schedules { .. }
             | Reading::Owner(_)
+            | Reading::Job(_)
+            | Reading::Copies(_)
             | Reading::Schedule(_) => false,
         });
         for (read, reading) in reads.collect::<Vec<_>>() {

@@ -51,6 +51,8 @@ impl Group {
             Verb::Finish { receipt } => {
                 self.finish_with_receipt(core, &items, holder.as_ref(), receipt)
             }
+            Verb::Complete { results, .. } => self.complete(core, &items, holder.as_ref(), results),
+            Verb::Progress(value) => self.store_progress(core, &items, &value),
             Verb::Nack { delay_ms } => {
                 self.fail(core, &items, holder.as_ref(), Some(delay_ms), None)
             }

@@ -15,7 +15,7 @@ use super::group::Group;
 use super::limits;
 use super::request::Holder;
 
-/// What a worker may hold beside a suspect. The strictest rule is the least.
+/// Limits the other records that a worker may hold while it holds a suspect. Stricter rules sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Isolation {
     /// No other record.

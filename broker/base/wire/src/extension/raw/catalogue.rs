@@ -87,3 +87,16 @@ layout! {
     /// That incarnation no longer exists.
     CatalogueDeleted {}
 }
+
+layout! {
+    /// Changes the settings of the stream that the call names.
+    CatalogueChange {
+        /// A JSON object, as the control plane's API takes it.
+        patch: Bytes,
+    }
+}
+
+layout! {
+    /// The stream has the new settings.
+    CatalogueChanged {}
+}

@@ -18,8 +18,8 @@ mod share;
 
 pub use self::append::{RawAppend, RawAppended};
 pub use self::catalogue::{
-    CATALOGUE_CONFLICT, CatalogueCreate, CatalogueCreated, CatalogueDelete, CatalogueDeleted,
-    CatalogueGet, CatalogueGot, CatalogueList, CatalogueListed,
+    CATALOGUE_CONFLICT, CatalogueChange, CatalogueChanged, CatalogueCreate, CatalogueCreated,
+    CatalogueDelete, CatalogueDeleted, CatalogueGet, CatalogueGot, CatalogueList, CatalogueListed,
 };
 pub use self::classic_group::{
     KafkaDelete, KafkaDeleted, KafkaDescribe, KafkaDescribed, KafkaGroup, KafkaHeartbeat,

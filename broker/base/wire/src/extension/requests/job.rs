@@ -232,10 +232,14 @@ pub enum JobState {
     Forgotten = 6,
     /// The offset holds no record, or none yet.
     Absent = 7,
+    /// A queue's job is not due yet.
+    Scheduled = 8,
+    /// A queue's job did not start in time.
+    Expired = 9,
 }
 
 impl JobState {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 10] = [
         Self::Waiting,
         Self::Running,
         Self::Retrying,
@@ -244,6 +248,8 @@ impl JobState {
         Self::Cancelled,
         Self::Forgotten,
         Self::Absent,
+        Self::Scheduled,
+        Self::Expired,
     ];
 
     /// The state's stable name, such as `retrying`.
@@ -258,6 +264,8 @@ impl JobState {
             Self::Cancelled => "cancelled",
             Self::Forgotten => "forgotten",
             Self::Absent => "absent",
+            Self::Scheduled => "scheduled",
+            Self::Expired => "expired",
         }
     }
 }

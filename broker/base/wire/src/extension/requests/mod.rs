@@ -23,6 +23,7 @@ pub(in crate::extension) mod field;
 mod group;
 mod job;
 mod member;
+mod queue;
 mod schedule;
 mod series;
 mod state;
@@ -55,6 +56,12 @@ pub use self::member::{
     MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave, MemberLeft, MemberList, MemberListed,
     MemberListing,
 };
+pub use self::queue::{
+    AddedJob, AdoptedJob, FinishedJob, JOB_ID_HEADER, JOBS_PER_ADD_MAX, JobToAdd, JobWrite,
+    ListedJob, NOT_ADOPTED, QueueAdd, QueueAdded, QueueAdopt, QueueAdopted, QueueCancel,
+    QueueFinish, QueueGet, QueueGot, QueueHolds, QueueList, QueueListed, QueueProgress,
+    QueueReaders,
+};
 pub use self::schedule::{
     RecurringAdd, RecurringList, RecurringListed, RecurringListing, ScheduleAdd, ScheduleCancel,
     ScheduleCancelled, ScheduleList, ScheduleListed, ScheduleOwnerList, ScheduleOwnersListed,
@@ -68,8 +75,8 @@ pub use self::worker::{
     GroupWaited,
 };
 use super::raw::{
-    CatalogueCreate, CatalogueCreated, CatalogueDelete, CatalogueDeleted, CatalogueGet,
-    CatalogueGot, CatalogueList, CatalogueListed,
+    CatalogueChange, CatalogueChanged, CatalogueCreate, CatalogueCreated, CatalogueDelete,
+    CatalogueDeleted, CatalogueGet, CatalogueGot, CatalogueList, CatalogueListed,
 };
 use super::raw::{
     ConsumerDescribe, ConsumerDescribed, ConsumerHeartbeat, ConsumerHeld, HistoryCheck,
@@ -298,6 +305,20 @@ calls! {
     0x0252 MemberHeartbeat => MemberAssigned,
     /// Leaves a group.
     0x0253 MemberLeave => MemberLeft,
+    /// Adds jobs to a queue.
+    0x0255 QueueAdd => QueueAdded,
+    /// Asks for the status or the result of a queue's job.
+    0x0256 QueueGet => QueueGot,
+    /// Cancels a queue's job.
+    0x0257 QueueCancel => QueueGot,
+    /// Acknowledges claims with their results.
+    0x0258 QueueFinish => Settled,
+    /// Stores an attempt's progress.
+    0x0259 QueueProgress => Settled,
+    /// Lists a queue's jobs.
+    0x025a QueueList => QueueListed,
+    /// Stores what release 55996a6f knew about jobs.
+    0x025b QueueAdopt => QueueAdopted,
     /// Schedules a record.
     0x0261 ScheduleAdd => Scheduled,
     /// Cancels a scheduled record.
@@ -388,6 +409,8 @@ calls! {
     0x0323 CatalogueCreate => CatalogueCreated,
     /// Deletes a stream or cache.
     0x0324 CatalogueDelete => CatalogueDeleted,
+    /// Changes a stream's settings.
+    0x0325 CatalogueChange => CatalogueChanged,
     /// Joins a Kafka group.
     0x0341 KafkaJoin => KafkaJoined,
     /// Asks for a member's assignment.
@@ -465,6 +488,10 @@ calls! {
     0x0373 TransactionExpire => ParticipantAnswer,
     /// Passes a `Begin` that schedules records to a participant.
     0x0374 ParticipantSchedule => ParticipantAnswer,
+    /// Asks a coordinator how far its groups have read a queue.
+    0x0375 QueueReaders => ParticipantAnswer,
+    /// Asks a shard which ids it knows.
+    0x0376 QueueHolds => ParticipantAnswer,
     /// Moves a part of a group's limits between its shards.
     0x037f GroupShare => ParticipantAnswer,
 }

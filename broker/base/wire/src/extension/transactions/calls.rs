@@ -5,7 +5,7 @@ use felix_model::{Generation, Offset, transaction};
 
 use crate::extension::raw::{OffsetsOf, ShardsOf};
 use crate::extension::requests::field::{List, Text, item, layout};
-use crate::extension::requests::{Claim, Entry, Header};
+use crate::extension::requests::{Claim, Entry, Header, JobWrite};
 
 item! {
     /// A position in the coordinator's log. A transactional id gets a new stamp whenever one of its transactions is
@@ -219,6 +219,8 @@ layout! {
         claims: List<ClaimsOf>,
         /// The records to schedule.
         schedules: List<ScheduleWrite>,
+        /// The jobs to add, cancel or finish.
+        jobs: Option<List<JobWrite>> = 0x0004,
     }
 }
 
@@ -330,6 +332,8 @@ layout! {
         schedules: List<ScheduleWrite>,
         /// The principal that adds the records.
         owner: Option<Text> = 0x0001,
+        /// The jobs to check and reserve.
+        jobs: Option<List<JobWrite>> = 0x0002,
     }
 }
 
@@ -360,5 +364,7 @@ layout! {
         error: i16,
         /// If the call failed, a description of what happened.
         message: Text,
+        /// For `QueueReaders`, the lowest position, if there is one. For `QueueHolds`, the indexes of the known ids.
+        found: Option<List<u64>> = 0x0001,
     }
 }

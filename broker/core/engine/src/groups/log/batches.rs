@@ -79,6 +79,18 @@ impl GroupLogWriter {
         self.push(now, Some(key), &value.0, effects)
     }
 
+    /// Adds a record that has been encoded. With an empty key, it applies to the whole shard.
+    pub(in crate::groups) fn push_keyed(
+        &mut self,
+        now: TimeMs,
+        key: &[u8],
+        value: &Writer,
+        effects: &mut Vec<Effect>,
+    ) -> u64 {
+        let key = Some(key).filter(|key| !key.is_empty());
+        self.push(now, key, &value.0, effects)
+    }
+
     /// Adds a record that applies to the whole shard rather than to one group.
     pub(in crate::groups) fn push_shard(
         &mut self,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use felix_model::RetryPolicy;
 use felix_model::codec::{Cursor, Encoding, Field, Prefixed, Varint};
+use roaring::RoaringTreemap;
 
 use crate::groups::ranges::Run;
 
@@ -42,6 +43,25 @@ impl Writer {
 
     pub(in crate::groups) fn bytes(&mut self, bytes: &[u8]) {
         Prefixed::<Varint>::put_slice(bytes, &mut self.0);
+    }
+
+    /// Encodes nothing as 0, and any number as the next higher one.
+    pub(in crate::groups) fn optional(&mut self, number: Option<u64>) {
+        self.number(number.map_or(0, |number| number.saturating_add(1)));
+    }
+
+    pub(in crate::groups) fn optional_bytes(&mut self, bytes: Option<&[u8]>) {
+        self.number(bytes.is_some().into());
+        if let Some(bytes) = bytes {
+            self.bytes(bytes);
+        }
+    }
+
+    pub(in crate::groups) fn bitmap(&mut self, offsets: &RoaringTreemap) {
+        let mut bitmap = Vec::with_capacity(offsets.serialized_size());
+        // Writing to memory cannot fail.
+        let _ = offsets.serialize_into(&mut bitmap);
+        self.bytes(&bitmap);
     }
 
     pub(in crate::groups) fn policy(&mut self, policy: Option<RetryPolicy>) {
@@ -105,6 +125,21 @@ impl Fields {
 
     pub(in crate::groups) fn text(&mut self) -> Option<Arc<str>> {
         Prefixed::<Varint>::read(&mut self.0)
+    }
+
+    pub(in crate::groups) fn optional(&mut self) -> Option<Option<u64>> {
+        Some(self.number()?.checked_sub(1))
+    }
+
+    pub(in crate::groups) fn optional_bytes(&mut self) -> Option<Option<Bytes>> {
+        match self.number()? {
+            0 => Some(None),
+            _ => self.bytes().map(Some),
+        }
+    }
+
+    pub(in crate::groups) fn bitmap(&mut self) -> Option<RoaringTreemap> {
+        RoaringTreemap::deserialize_from(&*self.bytes()?).ok()
     }
 
     /// Decodes an optional retry policy. The outer `None` means that the field is malformed.

@@ -60,7 +60,8 @@ impl Schedules {
         tickets
     }
 
-    fn offset_of(&self, id: &ScheduleId) -> Option<u64> {
+    /// The offset of a pending schedule's record in the group log.
+    pub(in crate::groups) fn offset_of(&self, id: &ScheduleId) -> Option<u64> {
         let held = self.by_id.get(id).map(|schedule| schedule.group_log);
         held.or_else(|| Some(self.shelved.find(id)?.job.at()))
     }

@@ -14,7 +14,7 @@ use crate::groups::log::ScheduleChange;
 use crate::groups::{Cron, GroupRefused, GroupReply, ScheduleId, limits};
 
 /// The header that tells a job the time of its run, in Unix milliseconds.
-pub(super) const RUN_HEADER: &[u8] = b"felix-scheduled-at";
+pub(in crate::groups) const RUN_HEADER: &[u8] = b"felix-scheduled-at";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Recurring {

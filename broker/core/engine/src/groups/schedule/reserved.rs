@@ -92,7 +92,7 @@ impl Schedules {
         self.reserved.0.remove(&producer);
     }
 
-    /// Adds the schedules of a transaction that has committed.
+    /// Adds schedules that were admitted earlier.
     pub(in crate::groups) fn add_reserved(&mut self, core: &mut Core, schedules: Vec<NewSchedule>) {
         for NewSchedule { id, due, batch } in schedules {
             let cron = None;
