@@ -40,8 +40,8 @@ impl Identity {
         .await
     }
 
-    /// Whether the cluster is Felix. A Felix cluster id starts with `felix.TENANT`. A suffix follows, except on single
-    /// nodes and older clusters.
+    /// Whether the cluster is Felix. A Felix cluster id starts with `felix.TENANT`. A suffix follows, except in
+    /// clusters that earlier releases began.
     pub(crate) fn is_felix(&self) -> bool {
         self.id.as_ref().is_some_and(|id| id.starts_with("felix."))
     }

@@ -48,8 +48,7 @@ impl Catalogue {
         }
         let may_found = || spec.standalone_data || !self.has_records_elsewhere();
         let has_all_shares = self.cluster.admit_share(&broker)?;
-        let founder =
-            !self.cluster.is_formed() && has_all_shares.unwrap_or_else(may_found);
+        let founder = !self.cluster.is_formed() && has_all_shares.unwrap_or_else(may_found);
         let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
         // A founder with records gets no id for its cluster, because clients already know it by the default one.
         let is_new = founder && !spec.standalone_data;
