@@ -11,6 +11,7 @@ use felix_wire::message::Message;
 use felix_wire::negotiate::Features;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::address::Address;
@@ -20,7 +21,7 @@ use crate::config::{BadConfig, Config};
 use crate::error::{CallFailed, ConnectFailed, PublishFailed};
 use crate::groups::ActiveJobs;
 use crate::keyed::CommitSlots;
-use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT};
+use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT, JOB_WAITS_MAX};
 use crate::line::NearLine;
 use crate::publish::OwnProducers;
 use crate::token::TokenSource;
@@ -47,14 +48,17 @@ pub(crate) struct Inner {
     pub(crate) series: Arc<Series>,
     pub(crate) turns: Arc<Turns>,
     pub(crate) numbered_streams: OwnProducers,
-    /// The leader that each shard's transaction calls were last redirected to, keyed by stream or cache name and shard.
+    /// The leader that each shard's transaction and queue calls were last redirected to, keyed by stream or cache name and shard.
     /// Transaction coordinators use an empty name.
     pub(crate) redirects: Mutex<HashMap<(Names, u32), Address>>,
     pub(crate) commit_slots: CommitSlots,
     pub(crate) active_jobs: ActiveJobs,
+    /// The room for calls that wait for a job's end.
+    pub(crate) job_waits: Arc<Semaphore>,
     pub(crate) transactional_ids: Ids,
     pub(crate) widths: Widths,
-    /// Becomes true when the client closes. Each lock keeps a receiver until it is released.
+    /// Becomes true when the client closes. Each lock keeps a receiver until it is released, and each queue until its
+    /// jobs are added.
     pub(crate) closing: tokio::sync::watch::Sender<bool>,
     slots: AtomicUsize,
 }
@@ -118,7 +122,7 @@ impl Client {
             .map(|address| address.to_string())
     }
 
-    /// Waits up to 30 s for publishes in flight and for the release of locks, then closes all connections.
+    /// Waits up to 30 s for publishes and adds in flight and for the release of locks, then closes all connections.
     /// Subscriptions end, and later requests fail.
     pub async fn close(&self) {
         let drained = async {
@@ -187,6 +191,7 @@ impl Inner {
             redirects: Mutex::default(),
             commit_slots: CommitSlots::default(),
             active_jobs: ActiveJobs::default(),
+            job_waits: Arc::new(Semaphore::new(JOB_WAITS_MAX)),
             transactional_ids: Ids::default(),
             widths: Widths::default(),
             closing: tokio::sync::watch::Sender::new(false),

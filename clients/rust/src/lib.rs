@@ -68,7 +68,7 @@ pub use self::backoff::ReconnectPolicy;
 pub use self::builder::{Builder, connect};
 pub use self::calls::Width;
 pub use self::catalogue::{
-    CacheDescription, CacheSettings, StreamDescription, StreamSettings, SyncMode,
+    CacheDescription, CacheSettings, QueueDescription, StreamDescription, StreamSettings, SyncMode,
 };
 pub use self::client::Client;
 pub use self::config::BadConfig;
@@ -97,6 +97,7 @@ pub use self::keyed::{
 pub use self::locks::{HeldLock, Lock, LockStatus};
 pub use self::publish::{Ack, IdempotentProducer, Published, Publisher, Receipt};
 pub use self::queries::{Page, PageLimits, Subscriptions};
+pub use self::queues::{Adoption, QueueJob, QueueJobPage};
 pub use self::queues::{JobHandle, NewJob, Queue, QueueJobState, QueueJobStatus, QueueOptions};
 pub use self::record::Record;
 pub use self::subscribe::{

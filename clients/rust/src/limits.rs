@@ -98,7 +98,10 @@ pub(crate) const METADATA_TTL: Duration = Duration::from_secs(5);
 
 /// The most unanswered calls per connection. It is below the broker's limit, so that further calls wait in the client
 /// and never hit that limit.
-pub(crate) const CALLS_UNANSWERED: usize = 2_048;
+pub(crate) const CALLS_UNANSWERED: usize = 4_000;
+
+/// The most calls per client that wait for a job's end. The rest of [`CALLS_UNANSWERED`] stays free for other calls.
+pub(crate) const JOB_WAITS_MAX: usize = 3_000;
 
 /// The read task delivers at least this many answers before it yields to their callers. If it yielded sooner, the
 /// callers' next calls would go out in many small writes.

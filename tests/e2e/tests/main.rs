@@ -44,6 +44,7 @@ mod operators;
 mod pipelining;
 mod positions;
 mod publishing;
+mod queues;
 mod quotas;
 mod raw;
 mod raw_groups;

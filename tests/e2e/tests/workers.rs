@@ -203,21 +203,6 @@ async fn an_invalid_policy_is_refused_with_the_bad_value_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_status_shows_the_receipt_of_the_claim_that_finished_the_job() {
-    let queue = Queue::with_jobs(1).await;
-    let group = &queue.group;
-    let claim = claim_all(group).await.remove(0);
-    for receipt in [7, 8] {
-        group
-            .ack_with_receipt(0, claim, receipt, None)
-            .await
-            .unwrap();
-    }
-    let job = group.job_status("0/0".parse().unwrap()).await.unwrap();
-    assert_eq!(job.receipt, Some(7));
-}
-
-#[tokio::test]
 async fn a_misspelt_group_is_not_found_and_the_right_one_is_suggested() {
     let queue = Queue::with_jobs(1).await;
     queue.run("create", 0).await;

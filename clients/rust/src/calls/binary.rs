@@ -153,6 +153,8 @@ impl Request for BinaryCall<'_> {
                 | Ask::JobCount(_)
                 | Ask::GroupSeekPlan(_)
                 | Ask::JobGet(_)
+                | Ask::QueueGet(_)
+                | Ask::QueueList(_)
                 | Ask::ScheduleGet(_)
                 | Ask::MemberList(_)
                 | Ask::ScheduleList(_)
@@ -175,6 +177,8 @@ impl Request for BinaryCall<'_> {
             poll.wait_ms = poll.wait_ms.min(wait_ms);
         } else if let Ask::GroupWait(wait) = &mut self.call.ask {
             wait.wait_ms = wait.wait_ms.min(wait_ms);
+        } else if let Ask::QueueGet(get) = &mut self.call.ask {
+            get.wait_ms = get.wait_ms.min(wait_ms);
         } else if let Ask::RawFetch(fetch) = &mut self.call.ask {
             fetch.max_wait_ms = fetch.max_wait_ms.min(wait_ms);
         } else if let Ask::KafkaFetch(fetch) = &mut self.call.ask {

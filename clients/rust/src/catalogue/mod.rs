@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use felix_model::{CacheName, StreamName};
 use felix_wire::extension::raw::{
-    CATALOGUE_CONFLICT, CatalogueCreate, CatalogueDelete, CatalogueGet, CatalogueList,
+    CATALOGUE_CONFLICT, CatalogueChange, CatalogueCreate, CatalogueDelete, CatalogueGet,
+    CatalogueList,
 };
 use felix_wire::extension::requests::Asks;
 use felix_wire::message::ObjectKind;
@@ -17,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use self::settings::Settings;
 pub use self::settings::{
-    CacheDescription, CacheSettings, StreamDescription, StreamSettings, SyncMode,
+    CacheDescription, CacheSettings, QueueDescription, StreamDescription, StreamSettings, SyncMode,
 };
 use crate::calls::{CallOptions, Repeat, ask_owners};
 use crate::client::Client;
@@ -107,6 +108,24 @@ impl Client {
         };
         let record = self.record(&self.named(name)?, request).await?;
         record.as_ref().map(StreamDescription::of).transpose()
+    }
+
+    /// Like [`Self::known_stream`], but asks the control plane.
+    pub(crate) async fn newest_stream(
+        &self,
+        name: &str,
+    ) -> Result<Option<StreamDescription>, CallFailed> {
+        let names = self.named(name)?;
+        let record = self.newest_record(ObjectKind::Stream, &names).await?;
+        record.as_ref().map(StreamDescription::of).transpose()
+    }
+
+    /// Changes a stream's settings. `patch` is an object, as the control plane's API takes it.
+    pub(crate) async fn change_stream(&self, name: &str, patch: &Value) -> Result<(), CallFailed> {
+        let patch = patch.to_string().into();
+        let (names, how) = (self.named(name)?, CallOptions::new(Repeat::Always));
+        let changed = self.ask_catalogue(&names, CatalogueChange { patch }, how);
+        changed.await.map(drop)
     }
 
     /// Reads all pages of a listing.

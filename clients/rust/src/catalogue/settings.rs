@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use felix_model::Routing;
 use serde_json::{Map, Value};
 
 use super::unreadable;
 use crate::error::{CallFailed, Refused};
+use crate::groups::millis;
 
 /// When a broker flushes writes to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +57,24 @@ pub struct StreamDescription {
     pub compact: bool,
     /// Whether records without a key use every shard.
     pub spread_keyless: bool,
+    /// Its settings as a job queue, if it is one.
+    pub queue: Option<QueueDescription>,
     pub(crate) incarnation: u64,
+    pub(crate) routing: Routing,
+    /// The number of shards with which it was created.
+    pub(crate) first_shards: u32,
+}
+
+/// The settings of a stream that is a job queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueDescription {
+    /// The group that runs the jobs.
+    pub group: String,
+    /// How long a job is known after its end.
+    pub keep: Duration,
+    /// Whether the records of finished jobs are removed after `keep`.
+    pub removes_finished: bool,
 }
 
 /// A cache and its main settings.
@@ -166,6 +185,13 @@ impl StreamSettings {
     pub fn spread_keyless(self, spread: bool) -> Self {
         Self(self.0.with("spread_keyless", "/spread_keyless", spread))
     }
+
+    /// Makes the stream a job queue for `group`, which removes each job `keep` after its end.
+    pub fn queue(self, group: &str, keep: Duration) -> Self {
+        let settings = self.0.with("group", "/queue/group", group);
+        let settings = settings.with("keep", "/queue/keep_ms", millis(keep));
+        Self(settings.with("removes_finished", "/queue/removes_finished", true))
+    }
 }
 
 impl CacheSettings {
@@ -238,9 +264,12 @@ impl Settings {
 impl StreamDescription {
     pub(crate) fn of(record: &Value) -> Result<Self, CallFailed> {
         let bound = |pointer| record.pointer(pointer).and_then(Value::as_u64);
+        let shards = number(record, "/shards")?;
+        let queue = record.get("queue").filter(|queue| !queue.is_null());
+        let routing = record.get("routing").and_then(Value::as_str);
         Ok(Self {
             name: text(record, "/stream")?.to_owned(),
-            shards: number(record, "/shards")?,
+            shards,
             replication: number(record, "/replication_factor")?,
             durable: is_on(record, "/durable"),
             sync: sync(record)?,
@@ -249,7 +278,22 @@ impl StreamDescription {
             retention_bytes: bound(RETENTION_BYTES),
             compact: text(record, "/cleanup")? != "delete",
             spread_keyless: is_on(record, "/spread_keyless"),
+            queue: queue.map(QueueDescription::of).transpose()?,
             incarnation: number(record, "/incarnation")?,
+            routing: routing
+                .map_or(Ok(Routing::Modulo), str::parse)
+                .map_err(unreadable)?,
+            first_shards: number(record, "/first_added_shard").unwrap_or(shards),
+        })
+    }
+}
+
+impl QueueDescription {
+    fn of(queue: &Value) -> Result<Self, CallFailed> {
+        Ok(Self {
+            group: text(queue, "/group")?.to_owned(),
+            keep: Duration::from_millis(number(queue, "/keep_ms")?),
+            removes_finished: is_on(queue, "/removes_finished"),
         })
     }
 }

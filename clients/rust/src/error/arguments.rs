@@ -64,6 +64,8 @@ pub(crate) const fn bulk_of(call: &Ask) -> &'static str {
         | Ask::RecurringAdd(_)
         | Ask::RawAppend(_)
         | Ask::TransactionAppend(_) => "payload",
+        Ask::QueueAdd(_) => "data",
+        Ask::QueueProgress(_) => "progress",
         _ => "arguments",
     }
 }

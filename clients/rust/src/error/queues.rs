@@ -32,7 +32,7 @@ pub enum ResultFailed {
         /// The job's id.
         id: String,
     },
-    /// The job is done, but its result is not in the queue's cache.
+    /// The job is done, but its worker stored no result.
     #[error("job {id} is done, but its result has expired, or its worker stores no results")]
     Missing {
         /// The job's id.
@@ -41,6 +41,20 @@ pub enum ResultFailed {
     /// A failure that any request can have.
     #[error(transparent)]
     Call(#[from] CallFailed),
+    /// The job did not start in time.
+    #[error("job {id} expired before it started")]
+    Expired {
+        /// The job's id.
+        id: String,
+    },
+    /// The job is done, but what its handler returned could not be stored.
+    #[error("job {id} is done, but its result is unusable: {problem}")]
+    Unusable {
+        /// The job's id.
+        id: String,
+        /// What was wrong with the result.
+        problem: String,
+    },
 }
 
 impl ResultFailed {
@@ -53,6 +67,8 @@ impl ResultFailed {
             Self::Cancelled { .. } => "job_cancelled",
             Self::Unknown { .. } => "job_unknown",
             Self::Missing { .. } => "result_missing",
+            Self::Expired { .. } => "job_expired",
+            Self::Unusable { .. } => "result_unusable",
             Self::Call(failed) => failed.code(),
         }
     }
@@ -65,6 +81,8 @@ impl ResultFailed {
             Self::Dead { .. }
             | Self::Cancelled { .. }
             | Self::Unknown { .. }
+            | Self::Expired { .. }
+            | Self::Unusable { .. }
             | Self::Missing { .. } => Retry::Fatal,
             Self::Call(failed) => failed.retry(),
         }

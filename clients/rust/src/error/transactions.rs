@@ -106,6 +106,14 @@ impl TransactionFailed {
         }))
     }
 
+    /// Builds the error for a transaction that has too many bytes of `what`.
+    pub(crate) fn over_limit(what: &str, bytes: usize, limit: usize) -> Self {
+        let message = format!(
+            "the transaction has {bytes} bytes of {what}, but the limit is {limit}; split it"
+        );
+        Self::refused(TransactionError::LimitExceeded.word(), message)
+    }
+
     /// Converts the error of a call that failed before the commit was sent. The outcome is never unknown: even if the
     /// call was applied, the transaction has not committed.
     pub(crate) fn before_commit(failed: CallFailed) -> Self {

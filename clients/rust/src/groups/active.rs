@@ -15,8 +15,9 @@ use super::consumer::is_set;
 use super::contention::Contention;
 use super::retry::settled;
 use super::time_limit::Stopwatch;
-use super::{AfterFailure, Claim, Group, GroupRecord, Job, Origin};
+use super::{AfterFailure, Claim, Group, GroupRecord, Job, JobResult, Origin};
 use crate::error::SettleFailed;
+use crate::queues::Queue;
 
 /// The job that a [`JobRunner`](crate::JobRunner) passes to a handler. Cheap to clone.
 ///
@@ -50,6 +51,8 @@ struct ActiveState {
 pub(super) enum Cancelled {
     TimeLimit,
     Shutdown,
+    /// The job itself was cancelled.
+    Request,
 }
 
 /// One of a worker's slots, of which it has as many as its concurrency. Made by [`ActiveJob::keep_slot`].
@@ -63,6 +66,10 @@ struct Slot(ActiveJob);
 #[derive(Debug)]
 pub(super) struct Served {
     pub(super) group: Group,
+    /// Set if the group runs the jobs of a queue.
+    pub(super) queue: Option<Queue>,
+    /// Whether each handler acknowledges its own job, in a transaction.
+    pub(super) handler_acks: bool,
     /// The name under which the worker holds its claims.
     pub(super) worker: String,
     pub(super) visibility: Duration,
@@ -128,8 +135,8 @@ impl ActiveJob {
         self.group().names.stream()
     }
 
-    /// Whether the time limit or the grace period has ended this attempt. The worker then drops the handler's future,
-    /// so only work on other threads needs to look.
+    /// Whether the time limit, the grace period or the cancellation of a queue's job has ended this attempt. The worker
+    /// then drops the handler's future, so only work on other threads needs to look.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.state.lock().cancelled_by.is_some()
@@ -203,10 +210,10 @@ impl ActiveJob {
         settled(unsettled)
     }
 
-    /// Makes the job's acknowledgement carry a [receipt](Group::ack_with_receipt).
-    pub(crate) fn set_receipt(&self, receipt: u64) {
+    /// Makes the job's acknowledgement carry a result.
+    pub(crate) fn set_result(&self, result: JobResult) {
         if let Some(job) = &mut self.0.state.lock().job {
-            job.receipt = Some(receipt);
+            job.result = Some(result);
         }
     }
 
@@ -232,6 +239,18 @@ impl ActiveJob {
         let mut state = self.0.state.lock();
         state.awaits_rerun = false;
         state.rerun_turn = turn.filter(|_| state.job.is_some());
+    }
+
+    pub(super) fn is_acked_by_handler(&self) -> bool {
+        self.0.served.handler_acks
+    }
+
+    /// Ends only if this is a queue's job, and is cancelled.
+    pub(super) async fn cancellation(&self) {
+        match &self.0.served.queue {
+            Some(queue) => queue.cancellation(self).await,
+            None => std::future::pending().await,
+        }
     }
 
     pub(super) fn visibility(&self) -> Duration {

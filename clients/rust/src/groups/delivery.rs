@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::settle::{Outstanding, Settle, Settlement, Settler};
-use super::{Claim, Group, GroupRecord};
+use super::{Claim, Group, GroupRecord, JobResult};
 use crate::error::{CallFailed, SettleFailed};
 
 /// A record to process and then settle with [`ack`](Self::ack), [`nack`](Self::nack) or [`set_aside`](Self::set_aside).
@@ -85,11 +86,11 @@ impl Delivery {
     }
 
     fn settle(self, settle: Settle) -> Settled {
-        push(&self.settler, &self.record, settle, self.outstanding)
+        push(&self.settler, &self.record, settle, None, self.outstanding)
     }
 
     fn push(&self, settle: Settle, outstanding: Outstanding) -> Settled {
-        push(&self.settler, &self.record, settle, outstanding)
+        push(&self.settler, &self.record, settle, None, outstanding)
     }
 }
 
@@ -115,7 +116,14 @@ impl Acks {
 
     pub(super) fn ack(&self, record: &GroupRecord) -> Settled {
         let outstanding = Outstanding::new(&self.settler);
-        push(&self.settler, record, Settle::Ack, outstanding)
+        push(&self.settler, record, Settle::Ack, None, outstanding)
+    }
+
+    pub(super) fn finish(&self, record: &GroupRecord, result: JobResult) -> Settled {
+        let JobResult { value, keep_ms } = result;
+        let outstanding = Outstanding::new(&self.settler);
+        let finish = Settle::Finish { keep_ms };
+        push(&self.settler, record, finish, value, outstanding)
     }
 }
 
@@ -123,6 +131,7 @@ fn push(
     settler: &Settler,
     record: &GroupRecord,
     settle: Settle,
+    result: Option<Bytes>,
     outstanding: Outstanding,
 ) -> Settled {
     let offset = record.offset;
@@ -132,6 +141,7 @@ fn push(
         claim: Claim { offset, attempts },
         origin: record.origin,
         settle,
+        result,
         done,
         outstanding,
     });

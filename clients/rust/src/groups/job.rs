@@ -1,9 +1,12 @@
 //! A record that a worker is working on. Its claim is renewed until it is settled or dropped.
 
 use std::ops::Deref;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use felix_wire::Code;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -13,6 +16,7 @@ use super::retry::{AfterFailure, settled, shortened};
 use super::worker::{PAUSE, WorkerOptions};
 use super::{Claim, Group, GroupRecord, Origin};
 use crate::error::{Retry, SettleFailed};
+use crate::queues::Queue;
 
 /// The longest time between renewals of a claim. It must stay short: after a failover, a shared group drops any claim
 /// that is not renewed within 15 s.
@@ -29,8 +33,16 @@ pub struct Job {
     worker: Arc<WorkerOptions>,
     renewal: JoinHandle<()>,
     acks: Arc<Acks>,
-    pub(super) receipt: Option<u64>,
+    /// Set if the job's acknowledgement carries a result.
+    pub(super) result: Option<JobResult>,
     _shard: Arc<ShardGuard>,
+}
+
+/// What a queue's handler has returned.
+#[derive(Clone, Debug)]
+pub(crate) struct JobResult {
+    pub(crate) value: Option<Bytes>,
+    pub(crate) keep_ms: Option<u64>,
 }
 
 impl Job {
@@ -56,19 +68,48 @@ impl Job {
             worker,
             renewal,
             acks,
-            receipt: None,
+            result: None,
             _shard: shard,
         }
     }
 
     /// Acknowledges the record, so that it is not delivered again. Concurrent acknowledgements share a request.
-    pub async fn ack(self) -> Result<(), SettleFailed> {
-        let Some(receipt) = self.receipt else {
+    pub async fn ack(mut self) -> Result<(), SettleFailed> {
+        let Some(result) = self.result.take() else {
             return self.settle(|| self.acks.ack(&self.record)).await;
         };
-        let (group, name) = self.holder();
-        let ack = || Box::pin(group.ack_with_receipt(self.shard, self.claim, receipt, Some(name)));
-        self.settle(ack).await
+        // The work is done, so keep the claim while the result waits, as it does for a quota.
+        let mut renewal = pin!(async {
+            sleep(PAUSE.min(self.worker.visibility / 3)).await;
+            let (worker, now) = (Arc::clone(&self.worker), Some(Instant::now()));
+            Box::pin(renew(worker, self.origin, self.shard, self.claim, now)).await;
+        });
+        let mut finishing = pin!(self.finish(result));
+        tokio::select! {
+            biased;
+            finished = &mut finishing => finished,
+            () = &mut renewal => finishing.await,
+        }
+    }
+
+    /// Retries for as long as the broker is only overloaded. If it refuses the result, the job ends with a problem instead.
+    async fn finish(&self, mut result: JobResult) -> Result<(), SettleFailed> {
+        let mut may_replace = result.value.is_some();
+        loop {
+            let finish = || self.acks.finish(&self.record, result.clone());
+            match self.settle(finish).await {
+                Err(SettleFailed::Call(failed)) if failed.code() == Code::Overloaded.name() => {}
+                Err(SettleFailed::Call(failed))
+                    if may_replace && failed.code() == Code::LimitExceeded.name() =>
+                {
+                    let problem = format!("the broker refused to store it: {failed}");
+                    result.value = Some(Queue::problem_result(&problem));
+                    may_replace = false;
+                }
+                finished => return finished,
+            }
+            sleep(PAUSE).await;
+        }
     }
 
     /// Reports that the attempt failed. The group's retry policy decides whether the record is retried or becomes a

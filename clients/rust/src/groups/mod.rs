@@ -34,9 +34,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use felix_wire::extension::requests::{
-    self as wire, Asks, GroupAck, GroupDeadLetters, GroupDelete, GroupDescribe, GroupDiscard,
-    GroupExtend, GroupList, GroupNack, GroupPoll, GroupRedrive, GroupSeek, GroupSetAside, List,
-    Text,
+    self as wire, Asks, FinishedJob, GroupAck, GroupDeadLetters, GroupDelete, GroupDescribe,
+    GroupDiscard, GroupExtend, GroupList, GroupNack, GroupPoll, GroupRedrive, GroupSeek,
+    GroupSetAside, List, QueueFinish, Text,
 };
 use felix_wire::message;
 use felix_wire::publish::Names;
@@ -49,11 +49,13 @@ pub use self::counts::{DayOfJobs, JobCounts};
 pub use self::delivery::{Delivery, Settled};
 pub use self::failure::{FailedAttempt, JobFailed, JobFate};
 pub use self::job::Job;
+pub(crate) use self::job::JobResult;
 pub use self::letter_search::{FoundLetter, LetterCursor, LetterPage, LetterSearch, SkippedShard};
 pub use self::membership::GroupMember;
 pub use self::operate::{BadJobAddress, JobAddress, JobPage, JobStatus};
 pub use self::retry::AfterFailure;
 pub(crate) use self::run::terminated;
+pub(crate) use self::runner::AckedBy;
 pub use self::runner::JobRunner;
 pub use self::seek_plan::SeekPlan;
 pub use self::types::{
@@ -130,6 +132,10 @@ impl Group {
     #[must_use]
     pub fn name(&self) -> &str {
         self.name.as_str()
+    }
+
+    pub(crate) fn wire_name(&self) -> Text {
+        self.name.clone()
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -209,6 +215,27 @@ impl Group {
             incarnation: self.incarnation,
         };
         Ok(unsettled(&self.ask(request).await?.unsettled))
+    }
+
+    /// Like [`Self::ack`], but also stores the jobs' results.
+    async fn finish(
+        &self,
+        shard: u32,
+        jobs: Vec<FinishedJob>,
+        keep_ms: Option<u64>,
+        consumer: &str,
+    ) -> Result<Vec<Unsettled>, CallFailed> {
+        let request = QueueFinish {
+            shard,
+            group: self.name.clone(),
+            consumer: consumer.into(),
+            jobs: List::build(jobs).map_err(unsendable)?,
+            keep_ms,
+            incarnation: self.incarnation,
+        };
+        let (inner, how) = (&self.client.inner, CallOptions::new(Repeat::Always));
+        let finished = inner.ask_leader(None, &self.names, shard, request, how);
+        Ok(unsettled(&finished.await?.unsettled))
     }
 
     /// Returns records for redelivery after a delay.
@@ -515,7 +542,7 @@ fn offset_list(offsets: Option<&[u64]>) -> Result<Option<List<u64>>, CallFailed>
     list.transpose().map_err(unsendable)
 }
 
-fn unsettled(list: &List<wire::Unsettled>) -> Vec<Unsettled> {
+pub(crate) fn unsettled(list: &List<wire::Unsettled>) -> Vec<Unsettled> {
     list.iter()
         .map(|unsettled| Unsettled {
             claim: Claim {
@@ -529,6 +556,6 @@ fn unsettled(list: &List<wire::Unsettled>) -> Vec<Unsettled> {
         .collect()
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -5,15 +5,13 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use felix_wire::extension::requests::{
-    self as wire, GroupPauseGet, GroupPauseSet, JobCancel, JobFinish, JobGet, JobList, JobRetry,
-    JobState, Text,
+    self as wire, GroupPauseGet, GroupPauseSet, JobCancel, JobGet, JobList, JobRetry, JobState,
 };
 
-use super::retry::settled;
-use super::{Claim, Group, unsettled};
+use super::Group;
 use crate::calls::{CallOptions, Repeat};
 use crate::client::Client;
-use crate::error::{CallFailed, SettleFailed};
+use crate::error::CallFailed;
 
 /// Identifies a job in its stream. As text it is `SHARD/OFFSET`, such as `0/41`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -52,8 +50,6 @@ pub struct JobStatus {
     pub set_aside_at_ms: Option<u64>,
     /// The last error of an unfinished job, or the reason of a dead letter.
     pub error: Option<String>,
-    /// For a job that is done, the receipt of the [`Group::ack_with_receipt`] that finished it.
-    pub receipt: Option<u64>,
 }
 
 /// One page of jobs.
@@ -217,27 +213,6 @@ impl Group {
         };
         Ok(status(job.shard, self.ask(request).await?.job))
     }
-
-    /// Acknowledges a claim. If that finishes the job, its status shows `receipt`. Attempt numbers can repeat, so only a
-    /// receipt tells which claim finished a job. A group remembers 10,000 receipts on each shard.
-    pub async fn ack_with_receipt(
-        &self,
-        shard: u32,
-        claim: Claim,
-        receipt: u64,
-        consumer: Option<&str>,
-    ) -> Result<(), SettleFailed> {
-        let Claim { offset, attempts } = claim;
-        let request = JobFinish {
-            shard,
-            group: self.name.clone(),
-            claim: wire::Claim { offset, attempts },
-            receipt,
-            consumer: consumer.map(Text::from),
-            incarnation: self.incarnation,
-        };
-        settled(unsettled(&self.ask(request).await?.unsettled))
-    }
 }
 
 fn status(shard: u32, job: wire::JobStatus) -> JobStatus {
@@ -248,7 +223,7 @@ fn status(shard: u32, job: wire::JobStatus) -> JobStatus {
         at_ms,
         worker,
         error,
-        receipt,
+        ..
     } = job;
     let at_ms_if = |wanted| at_ms.filter(|_| state == wanted);
     let is_counted = attempts > 0
@@ -265,7 +240,6 @@ fn status(shard: u32, job: wire::JobStatus) -> JobStatus {
         retry_at_ms: at_ms_if(JobState::Retrying),
         set_aside_at_ms: at_ms_if(JobState::Dead),
         error: error.map(|error| error.to_string()),
-        receipt,
     }
 }
 

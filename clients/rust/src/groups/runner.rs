@@ -1,7 +1,7 @@
 //! A worker that serves one or more groups, with one limit on how many handlers run at once.
 
 use std::fmt;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use super::worker::GRACE;
 use super::{ActiveJob, FailedAttempt, Group, JobFailed, KeyOrder, WorkerOptions, terminated};
 use crate::client::Client;
 use crate::error::{CallFailed, Refused, Retry};
+use crate::queues::Queue;
 
 /// How long a stopping worker waits for the broker to settle its jobs. Any remaining claims simply expire.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -49,7 +50,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct JobRunner {
     name: String,
     routes: Vec<Route>,
-    preparations: Vec<Preparation>,
+    /// Whether the handlers of plain groups acknowledge their own jobs.
+    handler_acks: bool,
     concurrency: usize,
     grace: Duration,
     visibility: Option<Duration>,
@@ -57,7 +59,12 @@ pub struct JobRunner {
     supervisor: Supervisor,
 }
 
-type Preparation = Pin<Box<dyn Future<Output = Result<(), CallFailed>> + Send>>;
+/// The side that acknowledges a queue's job when its handler succeeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AckedBy {
+    Worker,
+    Handler,
+}
 
 impl Client {
     /// Returns a worker that serves no group yet. One that restarts under the same name takes its jobs back at once.
@@ -71,7 +78,7 @@ impl JobRunner {
         Self {
             name: name.to_owned(),
             routes: Vec::new(),
-            preparations: Vec::new(),
+            handler_acks: false,
             concurrency: 1,
             grace: GRACE,
             visibility: None,
@@ -108,6 +115,25 @@ impl JobRunner {
         self.route(options, Some(weight), handler)
     }
 
+    pub(crate) fn route_queue<F>(
+        self,
+        queue: &Queue,
+        weight: Option<u32>,
+        acked_by: AckedBy,
+        handler: impl Fn(ActiveJob) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), JobFailed>> + Send + 'static,
+    {
+        let mut options = queue.group().worker(&self.name);
+        options.handler_acks = acked_by == AckedBy::Handler;
+        let mut runner = self.route(options, weight, handler);
+        if let Some(route) = runner.routes.last_mut() {
+            route.queue = Some(queue.clone());
+        }
+        runner
+    }
+
     pub(super) fn route<F>(
         mut self,
         mut options: WorkerOptions,
@@ -124,6 +150,7 @@ impl JobRunner {
         let handler = Arc::new(move |job: ActiveJob| -> Handling { Box::pin(handler(job)) });
         self.routes.push(Route {
             options,
+            queue: None,
             weight,
             handler,
         });
@@ -207,18 +234,15 @@ impl JobRunner {
         self
     }
 
-    /// Runs `preparation` before the worker joins its groups.
-    pub(crate) fn before_start(
-        mut self,
-        preparation: impl Future<Output = Result<(), CallFailed>> + Send + 'static,
-    ) -> Self {
-        self.preparations.push(Box::pin(preparation));
+    /// Leaves acknowledging to the handlers of plain groups.
+    pub(crate) fn without_acks(mut self) -> Self {
+        self.handler_acks = true;
         self
     }
 
-    /// Leaves acknowledging to the handlers. After each failure, `check` says whether the worker must stop.
-    pub(crate) fn without_acks(mut self, check: FaultCheck) -> Self {
-        self.supervisor.handler_acks = Some(check);
+    /// After each failure, `check` says whether the worker must stop.
+    pub(crate) fn check_faults(mut self, check: FaultCheck) -> Self {
+        self.supervisor.fault_checks.push(check);
         self
     }
 
@@ -237,31 +261,18 @@ impl JobRunner {
     pub async fn run_until(mut self, stop: impl Future<Output = ()>) -> Result<(), CallFailed> {
         self.check()?;
         self.supervisor.settles_in_slot = self.routes.len() > 1;
-        let mut groups = Vec::new();
-        for Route { options, .. } in &mut self.routes {
-            if let Some(visibility) = self.visibility {
-                *options = options.clone().visibility(visibility);
-            }
-            options.handler_acks = self.supervisor.handler_acks.is_some();
-            groups.push(options.group.clone());
-        }
-        let mut emptying = Emptying::new(groups, &self.supervisor);
-        let supervisor = Arc::new(self.supervisor);
         let mut stop = pin!(stop);
-        let joining = async {
-            for preparation in self.preparations {
-                preparation.await?;
-            }
-            Sources::join(self.routes, self.concurrency).await
-        };
-        let mut sources = tokio::select! {
-            sources = joining => sources?,
+        let (groups, mut sources) = tokio::select! {
+            joined = Box::pin(self.join()) => joined?,
             () = &mut stop => return Ok(()),
         };
+        let mut emptying = Emptying::new(groups, &self.supervisor);
+        let supervisor = Arc::new(self.supervisor);
         let (abandon, abandoned) = watch::channel(false);
         let mut attempts = JoinSet::<Result<(), CallFailed>>::new();
         let outcome = loop {
-            let may_be_empty = self.stops_when_empty && attempts.is_empty();
+            let is_busy = !attempts.is_empty();
+            let may_be_empty = self.stops_when_empty && !is_busy;
             let claimed = tokio::select! {
                 biased;
                 () = &mut stop => break Ok(()),
@@ -269,7 +280,7 @@ impl JobRunner {
                     Ok(Err(fault)) => break Err(fault),
                     Ok(Ok(())) | Err(_) => continue,
                 },
-                claimed = sources.next() => claimed,
+                claimed = sources.next(is_busy) => claimed,
                 empty = async { Box::pin(emptying.emptied()).await }, if may_be_empty => break empty,
             };
             let Claimed { slots, handler } = match claimed {
@@ -293,6 +304,26 @@ impl JobRunner {
         };
         let _ = timeout(SETTLE_TIMEOUT, closing).await;
         outcome
+    }
+
+    /// Opens the queues, and joins all groups.
+    async fn join(&mut self) -> Result<(Vec<Group>, Sources), CallFailed> {
+        let mut routes = std::mem::take(&mut self.routes);
+        let mut groups = Vec::new();
+        for Route { options, queue, .. } in &mut routes {
+            if let Some(visibility) = self.visibility {
+                *options = options.clone().visibility(visibility);
+            }
+            match queue {
+                Some(queue) => {
+                    queue.prepare_worker().await?;
+                    options.group = queue.group().clone();
+                }
+                None => options.handler_acks = self.handler_acks,
+            }
+            groups.push(options.group.clone());
+        }
+        Ok((groups, Sources::join(routes, self.concurrency).await?))
     }
 
     /// Checks the options, as [`run_until`](Self::run_until) does before it joins a group.

@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use felix_wire::Code;
+use felix_wire::extension::requests::{self as wire, FinishedJob};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -16,10 +18,17 @@ use crate::error::{CallFailed, SettleFailed};
 /// The most claims to settle in one request.
 const CLAIMS_PER_REQUEST: usize = 1_000;
 
+/// The most bytes of results in one request. A larger result is sent alone.
+const RESULT_BYTES_PER_REQUEST: usize = 2 << 20;
+
 /// The ways to settle a delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Settle {
     Ack,
+    /// An acknowledgement with a result.
+    Finish {
+        keep_ms: Option<u64>,
+    },
     Release,
     Nack(Duration),
     SetAside(String),
@@ -32,6 +41,8 @@ pub(super) struct Settlement {
     pub(super) claim: Claim,
     pub(super) origin: Origin,
     pub(super) settle: Settle,
+    /// The result of a [`Settle::Finish`].
+    pub(super) result: Option<Bytes>,
     pub(super) done: oneshot::Sender<Result<(), SettleFailed>>,
     /// Keeps the delivery counted as outstanding until the broker answers.
     pub(super) outstanding: Outstanding,
@@ -78,6 +89,14 @@ impl Drop for Closing<'_> {
 }
 
 impl Settlement {
+    fn finished(&self) -> FinishedJob {
+        let Claim { offset, attempts } = self.claim;
+        FinishedJob {
+            claim: wire::Claim { offset, attempts },
+            result: self.result.clone(),
+        }
+    }
+
     /// Fails the operation with `stale_claim`.
     fn refuse(self) {
         let Claim { offset, attempts } = self.claim;
@@ -220,8 +239,12 @@ impl Settler {
             .iter()
             .map(|settlement| settlement.claim)
             .collect();
-        let consumer = Some(consumer);
+        let (worker, consumer) = (consumer, Some(consumer));
         let outcome = match settle {
+            Settle::Finish { keep_ms } => {
+                let jobs = settlements.iter().map(Settlement::finished).collect();
+                group.finish(shard, jobs, *keep_ms, worker).await
+            }
             Settle::Ack => group.ack(shard, &claims, consumer).await,
             Settle::Release => group.release(shard, &claims, consumer).await,
             Settle::Nack(delay) => group.nack(shard, &claims, *delay, consumer).await,
@@ -275,13 +298,22 @@ fn by_kind(settlements: Vec<Settlement>) -> Vec<SettleBatch> {
     kinds
 }
 
-fn chunks(mut settlements: Vec<Settlement>) -> Vec<Vec<Settlement>> {
-    let mut chunks = Vec::new();
-    while settlements.len() > CLAIMS_PER_REQUEST {
-        let rest = settlements.split_off(CLAIMS_PER_REQUEST);
-        chunks.push(std::mem::replace(&mut settlements, rest));
+fn chunks(settlements: Vec<Settlement>) -> Vec<Vec<Settlement>> {
+    let mut chunks: Vec<Vec<Settlement>> = Vec::new();
+    let mut bytes = 0;
+    for settlement in settlements {
+        let size = settlement.result.as_ref().map_or(0, Bytes::len);
+        bytes += size;
+        match chunks.last_mut() {
+            Some(last) if last.len() < CLAIMS_PER_REQUEST && bytes <= RESULT_BYTES_PER_REQUEST => {
+                last.push(settlement);
+            }
+            _ => {
+                chunks.push(vec![settlement]);
+                bytes = size;
+            }
+        }
     }
-    chunks.push(settlements);
     chunks
 }
 
@@ -335,6 +367,7 @@ mod tests {
             claim,
             origin: Origin::default(),
             settle,
+            result: None,
             done,
             outstanding,
         };
@@ -408,5 +441,16 @@ mod tests {
         let settlements = (0..2_500).map(|offset| settlement(&settler, offset, Settle::Ack).0);
         let sizes: Vec<usize> = chunks(settlements.collect()).iter().map(Vec::len).collect();
         assert_eq!(sizes, [1_000, 1_000, 500]);
+    }
+
+    #[test]
+    fn large_results_go_in_several_requests() {
+        let settler = Arc::new(Settler::default());
+        let settlements = [3 << 20, 1 << 20, 1 << 20, 1].map(|bytes| Settlement {
+            result: Some(vec![0; bytes].into()),
+            ..settlement(&settler, 0, Settle::Finish { keep_ms: None }).0
+        });
+        let sizes: Vec<usize> = chunks(settlements.into()).iter().map(Vec::len).collect();
+        assert_eq!(sizes, [1, 2, 1]);
     }
 }

@@ -1,6 +1,6 @@
 //! Claims jobs from the groups of one worker, by their priority, and never more than the worker can start.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
@@ -12,12 +12,15 @@ use super::active::Served;
 use super::contention::Contention;
 use super::priority::Priority;
 use super::supervisor::Handler;
+use super::worker::Taken;
 use super::{JobSlot, Worker, WorkerOptions};
 use crate::error::CallFailed;
+use crate::queues::Queue;
 
 /// A group to serve.
 pub(super) struct Route {
     pub(super) options: WorkerOptions,
+    pub(super) queue: Option<Queue>,
     pub(super) weight: Option<u32>,
     pub(super) handler: Handler,
 }
@@ -30,6 +33,10 @@ pub(super) struct Sources {
     slot_freed: Arc<Notify>,
     /// The source whose claim is under way. There is one at a time, so that two cannot count on the same slot.
     claiming: Option<usize>,
+    /// Whether nothing is claimed until every job is settled, because one of them or the next must run alone.
+    is_draining: bool,
+    /// The source that has asked the worker to drain itself, and so gets the next claim.
+    drained_for: Option<usize>,
     last_id: u64,
 }
 
@@ -53,6 +60,8 @@ impl Sources {
         for route in routes {
             let served = Arc::new(Served {
                 group: route.options.group.clone(),
+                queue: route.queue,
+                handler_acks: route.options.handler_acks,
                 worker: route.options.name.clone(),
                 visibility: route.options.visibility,
                 stopping: watch::Sender::new(false),
@@ -72,13 +81,20 @@ impl Sources {
             concurrency,
             slot_freed,
             claiming: None,
+            is_draining: false,
+            drained_for: None,
             last_id: 0,
         })
     }
 
-    /// Waits for a free slot and a job. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Result<Claimed, CallFailed> {
+    /// Waits for a free slot and a job. Cancel-safe. Call it anew when `is_busy` changes, which says whether any job is
+    /// not settled yet.
+    pub(super) async fn next(&mut self, is_busy: bool) -> Result<Claimed, CallFailed> {
         loop {
+            self.is_draining &= is_busy;
+            if self.is_draining {
+                return pending().await;
+            }
             let taken: usize = self.sources.iter().map(Source::slots_taken).sum();
             let free = self.concurrency.saturating_sub(taken);
             if free == 0 {
@@ -87,7 +103,7 @@ impl Sources {
             }
             let wanting = self.sources.iter().filter(|source| source.room() > 0);
             let _wanted: Vec<_> = wanting.map(|source| source.worker.want_job()).collect();
-            if self.claiming.is_none() && !self.begin_claim(free)? {
+            if self.claiming.is_none() && !self.begin_claim(free, is_busy)? {
                 self.changed().await;
             } else if let Some(claimed) = self.finish_claim().await? {
                 return Ok(claimed);
@@ -96,18 +112,26 @@ impl Sources {
     }
 
     /// Returns whether any group may have a job.
-    fn begin_claim(&mut self, free: usize) -> Result<bool, CallFailed> {
+    fn begin_claim(&mut self, free: usize, is_busy: bool) -> Result<bool, CallFailed> {
         let is_ready = |source: &mut Source| -> Result<bool, CallFailed> {
             Ok(source.worker.is_ready()? && source.room() > 0)
         };
         let ready: Result<Vec<bool>, CallFailed> = self.sources.iter_mut().map(is_ready).collect();
-        if let Some(choice) = self.priority.choose(&ready?, free)
+        let mut ready = ready?;
+        if let Some(first) = self
+            .drained_for
+            .take()
+            .filter(|it| ready.get(*it) == Some(&true))
+        {
+            ready = (0..ready.len()).map(|index| index == first).collect();
+        }
+        if let Some(choice) = self.priority.choose(&ready, free)
             && let Some(source) = self.sources.get_mut(choice.group)
         {
             let jobs_max = choice.jobs_max.min(source.room()).max(1);
             source
                 .worker
-                .begin_claim(u32::try_from(jobs_max).unwrap_or(u32::MAX));
+                .begin_claim(u32::try_from(jobs_max).unwrap_or(u32::MAX), Some(is_busy));
             self.claiming = Some(choice.group);
         }
         Ok(self.claiming.is_some())
@@ -118,10 +142,13 @@ impl Sources {
         let Some((index, source)) = sources.find(|(index, _)| Some(*index) == self.claiming) else {
             return Ok(None);
         };
-        let jobs = source.worker.finish_claim().await;
+        let taken = source.worker.finish_claim().await;
         self.claiming = None;
+        let Taken { jobs, is_alone } = taken?;
+        self.is_draining = is_alone;
+        self.drained_for = (is_alone && jobs.is_empty()).then_some(index);
         let mut slots = Vec::new();
-        for job in jobs? {
+        for job in jobs {
             self.last_id += 1;
             slots.push(JobSlot::take(self.last_id, job, &source.served));
         }

@@ -40,8 +40,7 @@ pub(super) struct Supervisor {
     /// Whether a slot stays taken until the broker has the result. The next job of the same key is available only then,
     /// and must not lose the slot to a less urgent group.
     pub(super) settles_in_slot: bool,
-    /// Set if each handler acknowledges its own job, in a transaction.
-    pub(super) handler_acks: Option<FaultCheck>,
+    pub(super) fault_checks: Vec<FaultCheck>,
     pub(super) before_attempt: Option<Hook<ActiveJob>>,
     pub(super) after_attempt: Option<Hook<ActiveJob>>,
     pub(super) on_failure: Option<Hook<FailedAttempt>>,
@@ -79,6 +78,10 @@ impl Supervisor {
                 Box::pin(self.expire(&running, expiry)).await;
                 return Ok(());
             }
+            () = running.job.cancellation() => {
+                drop(running.cancel(Cancelled::Request));
+                return Ok(());
+            }
             () = is_set(&mut abandoned) => {
                 drop(settling_slot);
                 Box::pin(running.give_back()).await;
@@ -90,7 +93,7 @@ impl Supervisor {
             self.finish(&running.job, remaining).await;
             return Ok(());
         };
-        if let Some(fault) = self.handler_acks.as_ref().and_then(|check| check()) {
+        if let Some(fault) = self.fault_checks.iter().find_map(|check| check()) {
             Box::pin(release(remaining)).await;
             return Err(fault);
         }
@@ -122,7 +125,7 @@ impl Supervisor {
         let (Remaining::Unsettled(held) | Remaining::Conflicted(held)) = remaining else {
             return;
         };
-        if self.handler_acks.is_none()
+        if !job.is_acked_by_handler()
             && let Err(failed) = held.ack().await
         {
             let reason = "the handler succeeded, but the job could not be acknowledged".to_owned();

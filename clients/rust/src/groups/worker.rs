@@ -102,9 +102,15 @@ impl WorkerOptions {
         self
     }
 
-    async fn claim(&self, shard: u32, poll: &PollOptions) -> Result<Vec<GroupRecord>, CallFailed> {
+    /// Returns the records, and whether a job must run alone. `is_busy` is `None` if the caller cannot see to that.
+    async fn claim(
+        &self,
+        shard: u32,
+        poll: &PollOptions,
+        is_busy: Option<bool>,
+    ) -> Result<(Vec<GroupRecord>, bool), CallFailed> {
         if self.key_order == KeyOrder::Ignore {
-            return self.group.poll(shard, poll).await;
+            return Ok((self.group.poll(shard, poll).await?, false));
         }
         let claim = GroupClaim {
             shard,
@@ -115,12 +121,16 @@ impl WorkerOptions {
             reclaim: poll.reclaim,
             sequential: self.key_order == KeyOrder::WithinBatch,
             worker_age_ms: self.group.worker_age_ms(),
+            isolates: is_busy.is_some(),
+            busy: is_busy == Some(true),
+        };
+        let take_flags = |it: &mut GroupClaim| {
+            it.busy = false;
+            std::mem::take(&mut it.isolates) | it.worker_age_ms.take().is_some()
         };
         let how = CallOptions::new(Repeat::Always);
-        let claimed = self
-            .group
-            .ask_either(claim, how, |it| it.worker_age_ms.take().is_some());
-        Ok(records(&self.group, shard, &claimed.await?))
+        let claimed = self.group.ask_either(claim, how, take_flags).await?;
+        Ok((records(&self.group, shard, &claimed), claimed.alone))
     }
 
     async fn join(mut self) -> Result<Worker, CallFailed> {
@@ -175,12 +185,20 @@ pub struct Worker {
     ready: VecDeque<u32>,
     waiting: JoinSet<u32>,
     /// The poll in progress, if any. It runs as a task, so that cancelling [`Self::next`] does not lose claimed jobs.
-    claiming: JoinSet<(u32, Result<Vec<Job>, CallFailed>)>,
+    claiming: JoinSet<(u32, Result<Taken, CallFailed>)>,
     /// Jobs that the application has not taken yet.
     claimed: VecDeque<Job>,
     acks: BTreeMap<u32, Arc<Acks>>,
     /// The shards on which this worker has taken over the claims of an earlier process with the same name.
     reclaimed: BTreeSet<u32>,
+}
+
+/// The outcome of a claim.
+#[derive(Debug, Default)]
+pub(super) struct Taken {
+    pub(super) jobs: Vec<Job>,
+    /// Whether a job must run alone. It is the one in `jobs`, or else the next claim gets it.
+    pub(super) is_alone: bool,
 }
 
 impl Worker {
@@ -218,13 +236,13 @@ impl Worker {
             }
             if self.claiming.is_empty() {
                 if self.is_ready()? {
-                    self.begin_claim(max);
+                    self.begin_claim(max, None);
                 } else {
                     self.changed().await;
                 }
             }
-            let jobs = self.finish_claim().await?;
-            self.claimed.extend(jobs);
+            let taken = self.finish_claim().await?;
+            self.claimed.extend(taken.jobs);
         }
     }
 
@@ -252,16 +270,16 @@ impl Worker {
     }
 
     /// Waits for the claim that is under way, if there is one, and returns its jobs. Cancel-safe.
-    pub(super) async fn finish_claim(&mut self) -> Result<Vec<Job>, CallFailed> {
+    pub(super) async fn finish_claim(&mut self) -> Result<Taken, CallFailed> {
         match self.claiming.join_next().await.and_then(Result::ok) {
-            Some((shard, Ok(jobs))) => {
+            Some((shard, Ok(taken))) => {
                 self.reclaimed.insert(shard);
-                if jobs.is_empty() {
-                    self.wait(shard, Duration::ZERO);
-                } else {
-                    self.ready.push_back(shard);
+                match (taken.jobs.is_empty(), taken.is_alone) {
+                    (true, true) => self.ready.push_front(shard),
+                    (true, false) => self.wait(shard, Duration::ZERO),
+                    (false, _) => self.ready.push_back(shard),
                 }
-                return Ok(jobs);
+                return Ok(taken);
             }
             Some((shard, Err(failed))) => {
                 self.wait(shard, PAUSE);
@@ -271,14 +289,14 @@ impl Worker {
             }
             None => {}
         }
-        Ok(Vec::new())
+        Ok(Taken::default())
     }
 
     /// Releases the records that a cancelled [`next`](Self::next) claimed, and leaves the group. Running jobs keep their
     /// claims.
     pub async fn close(mut self) {
-        if let Some(Ok((_, Ok(jobs)))) = self.claiming.join_next().await {
-            self.claimed.extend(jobs);
+        if let Some(Ok((_, Ok(taken)))) = self.claiming.join_next().await {
+            self.claimed.extend(taken.jobs);
         }
         let releases: JoinSet<_> = self.claimed.into_iter().map(Job::release).collect();
         if let Some(failed) = releases.join_all().await.into_iter().find_map(Result::err) {
@@ -289,7 +307,7 @@ impl Worker {
     }
 
     /// Starts to claim records from the next shard that may have some.
-    pub(super) fn begin_claim(&mut self, max_records: u32) {
+    pub(super) fn begin_claim(&mut self, max_records: u32, is_busy: Option<bool>) {
         let Some(shard) = self.ready.pop_front() else {
             return;
         };
@@ -309,7 +327,7 @@ impl Worker {
         let acks = Arc::clone(self.acks.entry(shard).or_insert_with(start));
         let guard = Arc::new(guard);
         self.claiming.spawn(async move {
-            let claimed = options.claim(shard, &poll).await;
+            let claimed = options.claim(shard, &poll, is_busy).await;
             let job = |record| {
                 Job::new(
                     record,
@@ -318,10 +336,11 @@ impl Worker {
                     Arc::clone(&acks),
                 )
             };
-            (
-                shard,
-                claimed.map(|records| records.into_iter().map(job).collect()),
-            )
+            let taken = claimed.map(|(records, is_alone)| Taken {
+                jobs: records.into_iter().map(job).collect(),
+                is_alone,
+            });
+            (shard, taken)
         });
     }
 

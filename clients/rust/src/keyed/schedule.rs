@@ -253,18 +253,12 @@ impl Schedule {
     }
 
     /// Like [`Self::cancel`], if the record's shard is known.
-    pub(crate) async fn cancel_on(&self, shard: u32, id: &str) -> Result<bool, CallFailed> {
+    async fn cancel_on(&self, shard: u32, id: &str) -> Result<bool, CallFailed> {
         let request = ScheduleCancel {
             id: id.into(),
             shard: Some(shard),
         };
         Ok(self.ask(request, Repeat::Always).await?.existed)
-    }
-
-    /// Whether a recurring schedule on a shard has this name.
-    pub(crate) async fn recurs_on(&self, shard: u32, id: &str) -> Result<bool, CallFailed> {
-        let listed = self.ask(RecurringList { shard }, Repeat::Always).await?;
-        Ok(listed.schedules.iter().any(|it| it.id.as_str() == id))
     }
 
     /// Whether a record on a shard is due, and has yet to be appended.
@@ -287,13 +281,6 @@ impl Schedule {
             id: id.into(),
         };
         self.find(get, Repeat::Always).await
-    }
-
-    /// Like [`Self::due_ms`], if the record's shard is known.
-    pub(crate) async fn due_on(&self, shard: u32, id: &str) -> Result<Option<u64>, CallFailed> {
-        let id = id.into();
-        let found = self.ask(ScheduleGet { shard, id }, Repeat::Always).await?;
-        Ok(found.due_ms)
     }
 
     /// Appends a scheduled record now. A recurring schedule gets one extra run, and keeps its other runs. Returns

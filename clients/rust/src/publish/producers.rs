@@ -102,19 +102,6 @@ impl OwnProducer {
         }
     }
 
-    /// Sends a record, and also returns the shard that stores it.
-    pub(crate) async fn send_located(
-        &self,
-        record: Record,
-    ) -> Result<(u32, Receipt), PublishFailed> {
-        let place = self.to.enter(Batches::Independent).await?;
-        let shard = self.choose_shard(self.to.width().await?, record.key.as_deref());
-        // If the stream has just got more shards, the broker would choose another one for a key.
-        let named = (record.key.is_some() || shard > 0).then_some(shard);
-        let sent = self.send_to(shard, named, vec![record], place);
-        Ok((shard, sent.await?))
-    }
-
     async fn send_to(
         &self,
         shard: u32,

@@ -1,27 +1,39 @@
-//! Tells what became of a job, waits for its result, and cancels it.
+//! Tells what became of a job, waits for its result, and cancels or retries it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_wire::error::Code;
-use felix_wire::extension::requests::JobState;
-use tokio::time::{Instant, sleep};
+use felix_wire::extension::requests::{
+    self as wire, Asks, JobState, QueueCancel, QueueGet, QueueGot, ScheduleRun, Text,
+};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Queue;
-use super::store::{IdEntry, NO_RECEIPT, Store, Whereabouts};
-use crate::clock::now_ms;
+use super::add::ID_BYTES_MAX;
+use super::layout::WhenMissing;
+use super::work::problem_in;
+use super::{PAUSE, Queue, interrupted, may_be_misrouted};
+use crate::calls::{CallOptions, Repeat, millis_u32};
 use crate::error::{CallFailed, ResultFailed};
-use crate::groups::{JobAddress, JobStatus};
+use crate::groups::JobAddress;
 
-/// The first and the longest pause between two looks at a job.
-pub(super) const POLL_PAUSE_MIN: Duration = Duration::from_millis(2);
-const POLL_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The longest that a broker holds a call that waits for a job's end.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// How often a caller looks at its job while the client has no room for another wait.
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most shards to ask about one id: a remembered one, the home, and the one that the home points to.
+const SHARDS_ASKED_MAX: usize = 3;
 
 /// A job of a queue. Made by [`Queue::add`] and [`Queue::job`].
 #[derive(Clone, Debug)]
 pub struct JobHandle {
-    queue: Queue,
+    pub(super) queue: Queue,
     id: String,
+    /// The shard that had the job when it was added.
+    shard: Option<u32>,
+    is_new: Option<bool>,
 }
 
 /// The state of a job of a queue.
@@ -44,6 +56,8 @@ pub enum QueueJobState {
     Cancelled,
     /// There never was such a job, or the queue no longer knows it.
     Unknown,
+    /// The job did not start in time.
+    Expired,
 }
 
 /// What a queue knows about a job.
@@ -62,14 +76,30 @@ pub struct QueueJobStatus {
     pub due_ms: Option<u64>,
 }
 
-/// The result of looking up a job. `T` holds the details of a job that is already in the stream.
+/// How a call names a job.
 #[derive(Clone, Debug)]
-enum Found<T = JobStatus> {
-    Scheduled { shard: u32, due_ms: u64 },
-    InStream(T),
-    Cancelled,
-    Nowhere,
+pub(super) enum JobName {
+    Address(JobAddress),
+    Id(Text),
+    /// No job can have this id.
+    Invalid,
 }
+
+/// A shard, and what it knows about a job.
+type Found = Option<(u32, QueueGot)>;
+
+/// Each state and its counterpart on the wire.
+const STATES: [(QueueJobState, JobState); 9] = [
+    (QueueJobState::Scheduled, JobState::Scheduled),
+    (QueueJobState::Waiting, JobState::Waiting),
+    (QueueJobState::Running, JobState::Running),
+    (QueueJobState::Retrying, JobState::Retrying),
+    (QueueJobState::Done, JobState::Done),
+    (QueueJobState::Dead, JobState::Dead),
+    (QueueJobState::Cancelled, JobState::Cancelled),
+    (QueueJobState::Expired, JobState::Expired),
+    (QueueJobState::Unknown, JobState::Absent),
+];
 
 impl QueueJobState {
     /// The state's stable name, such as `retrying`.
@@ -83,7 +113,57 @@ impl QueueJobState {
             Self::Done => "done",
             Self::Dead => "dead",
             Self::Cancelled => "cancelled",
+            Self::Expired => "expired",
             Self::Unknown => "unknown",
+        }
+    }
+
+    /// The state that has this [name](Self::name).
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        let mut states = STATES.into_iter().map(|(state, _)| state);
+        states.find(|state| state.name() == name)
+    }
+
+    pub(super) fn of(wire: JobState) -> Self {
+        let found = STATES.into_iter().find(|(_, it)| *it == wire);
+        found.map_or(Self::Unknown, |(state, _)| state)
+    }
+
+    pub(super) fn on_wire(self) -> JobState {
+        let found = STATES.into_iter().find(|(it, _)| *it == self);
+        found.map_or(JobState::Absent, |(_, wire)| wire)
+    }
+
+    pub(super) fn is_unfinished(self) -> bool {
+        matches!(
+            self,
+            Self::Scheduled | Self::Waiting | Self::Running | Self::Retrying
+        )
+    }
+}
+
+impl QueueJobStatus {
+    pub(super) fn bare(state: QueueJobState) -> Self {
+        Self {
+            state,
+            attempts: None,
+            progress: None,
+            error: None,
+            due_ms: None,
+        }
+    }
+
+    pub(super) fn of(job: wire::JobStatus, progress: Option<Bytes>) -> Self {
+        use QueueJobState::{Cancelled, Done, Retrying, Scheduled, Unknown};
+        let state = QueueJobState::of(job.state);
+        let is_counted = job.attempts > 0 || !matches!(state, Done | Cancelled | Unknown);
+        Self {
+            state,
+            attempts: is_counted.then_some(job.attempts),
+            progress,
+            error: job.error.map(|error| error.to_string()),
+            due_ms: job.at_ms.filter(|_| matches!(state, Scheduled | Retrying)),
         }
     }
 }
@@ -95,213 +175,254 @@ impl Queue {
         JobHandle {
             queue: self.clone(),
             id: id.to_owned(),
+            shard: None,
+            is_new: None,
         }
+    }
+
+    pub(super) fn added(&self, id: String, shard: u32, is_new: bool) -> JobHandle {
+        JobHandle {
+            queue: self.clone(),
+            id,
+            shard: Some(shard),
+            is_new: Some(is_new),
+        }
+    }
+
+    /// Asks for a job, and waits for its end if the call says so and the client has room for another wait. Without room,
+    /// it pauses after an answer that is not final.
+    pub(super) async fn get(&self, mut get: QueueGet) -> Result<QueueGot, CallFailed> {
+        let mut how = CallOptions::new(Repeat::Always);
+        let (shard, wait) = (get.shard, Duration::from_millis(get.wait_ms.into()));
+        if wait.is_zero() {
+            return self.ask(shard, get, how).await;
+        }
+        let started = Instant::now();
+        let waits = Arc::clone(&self.0.client.inner.job_waits);
+        let (got, interval) = match waits.try_acquire_owned() {
+            Ok(room) => {
+                how.patience = wait;
+                let queue = self.clone();
+                // The broker holds the call even if the caller goes, so a task keeps its room until the answer.
+                let waiting = tokio::spawn(async move {
+                    let _room = room;
+                    queue.ask(shard, get, how).await
+                });
+                (waiting.await.map_err(interrupted)??, PAUSE)
+            }
+            Err(_) => {
+                get.wait_ms = 0;
+                (self.ask(shard, get, how).await?, LOOK_INTERVAL)
+            }
+        };
+        let next_look = started + interval.min(wait);
+        if QueueJobState::of(got.job.state).is_unfinished() && Instant::now() < next_look {
+            sleep_until(next_look).await;
+        }
+        Ok(got)
     }
 }
 
 impl JobHandle {
-    /// The id. For a job that has neither an id of its own nor a delay, it is its [`JobAddress`].
+    /// The id. For a job that was added outside a transaction, with no id, delay or expiry, it is its [`JobAddress`].
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
+    /// Whether the add that returned this handle added a job, rather than finding one with the same id. `None` for a
+    /// handle from [`Queue::job`].
+    #[must_use]
+    pub fn is_new(&self) -> Option<bool> {
+        self.is_new
+    }
+
     /// The job's status.
     pub async fn status(&self) -> Result<QueueJobStatus, CallFailed> {
-        let store = self.store().await?;
-        let found = self.find(store).await?;
-        let mut status = QueueJobStatus {
-            state: found.state(),
-            attempts: None,
-            progress: None,
-            error: None,
-            due_ms: None,
+        let ask = |get| {
+            self.queue.get(QueueGet {
+                wants_progress: true,
+                ..get
+            })
         };
-        match found {
-            Found::Scheduled { due_ms, .. } => {
-                status.attempts = Some(0);
-                status.due_ms = Some(due_ms);
-            }
-            Found::InStream(job) => {
-                status.attempts = job.attempts;
-                if job.state == JobState::Done && self.queue.0.options.keeps_results {
-                    let receipt = job.receipt.unwrap_or(NO_RECEIPT);
-                    let finished = store.result(job.address, receipt).await?;
-                    status.attempts = finished.map(|it| it.attempts);
-                }
-                if let Some(attempt @ 1..) = status.attempts {
-                    status.progress = store.progress(job.address, attempt).await?;
-                }
-                status.error = job.error;
-                status.due_ms = job.retry_at_ms;
-            }
-            Found::Cancelled | Found::Nowhere => {}
-        }
-        Ok(status)
+        Ok(match self.find(ask).await? {
+            Some((_, got)) => QueueJobStatus::of(got.job, got.value),
+            None => QueueJobStatus::bare(QueueJobState::Unknown),
+        })
     }
 
     /// Waits until the job has ended, and returns what its handler returned. Cancel-safe.
     pub async fn result(&self) -> Result<Option<Bytes>, ResultFailed> {
-        loop {
-            match self.result_within(Duration::from_secs(60)).await {
-                Err(ResultFailed::Unfinished { .. }) => {}
-                ended => return ended,
-            }
-        }
+        self.result_within(Duration::MAX).await
     }
 
     /// Like [`result`](Self::result), but fails with [`ResultFailed::Unfinished`] if the job has not ended after `wait`.
     pub async fn result_within(&self, wait: Duration) -> Result<Option<Bytes>, ResultFailed> {
         let started = Instant::now();
-        let store = self.store().await?;
-        let mut pause = POLL_PAUSE_MIN;
+        let wants_result = self.queue.0.options.keeps_results;
         let id = self.id.clone();
         loop {
-            let found = self.find(store).await?;
-            match (found.state(), found) {
-                (QueueJobState::Done, _) if !self.queue.0.options.keeps_results => return Ok(None),
-                (QueueJobState::Done, Found::InStream(job)) => {
-                    let receipt = job.receipt.unwrap_or(NO_RECEIPT);
-                    let finished = store.result(job.address, receipt).await?;
-                    return Ok(finished.ok_or(ResultFailed::Missing { id })?.result);
+            let ask = |get| {
+                let left = wait.saturating_sub(started.elapsed()).min(WAIT_MAX);
+                self.queue.get(QueueGet {
+                    // Rounding down would make the caller spin through its last millisecond.
+                    wait_ms: millis_u32(left + Duration::from_micros(999)),
+                    wants_result,
+                    ..get
+                })
+            };
+            let Some((_, got)) = self.find(ask).await? else {
+                return Err(ResultFailed::Unknown { id });
+            };
+            return match QueueJobState::of(got.job.state) {
+                QueueJobState::Done if !wants_result => Ok(None),
+                QueueJobState::Done if !got.has_result => Err(ResultFailed::Missing { id }),
+                QueueJobState::Done => match got.value.as_deref().and_then(problem_in) {
+                    Some(problem) => Err(ResultFailed::Unusable { id, problem }),
+                    None => Ok(got.value),
+                },
+                QueueJobState::Dead => {
+                    let reason = got.job.error.unwrap_or_default().to_string();
+                    Err(ResultFailed::Dead { id, reason })
                 }
-                (QueueJobState::Dead, Found::InStream(job)) => {
-                    let reason = job.error.unwrap_or_default();
-                    return Err(ResultFailed::Dead { id, reason });
-                }
-                (QueueJobState::Cancelled, _) => return Err(ResultFailed::Cancelled { id }),
-                (QueueJobState::Unknown, _) => return Err(ResultFailed::Unknown { id }),
-                _ if started.elapsed() >= wait => return Err(ResultFailed::Unfinished { id }),
-                _ => sleep(pause.min(wait.saturating_sub(started.elapsed()))).await,
-            }
-            pause = longer_pause(pause);
-        }
-    }
-
-    /// Cancels the job, and returns whether it is cancelled now. A handler that is running it is not stopped, but its
-    /// result is refused.
-    pub async fn cancel(&self) -> Result<bool, CallFailed> {
-        let store = self.store().await?;
-        loop {
-            match self.find(store).await? {
-                Found::Scheduled { shard, .. } => {
-                    let schedules = self.queue.0.client.schedule(self.queue.name())?;
-                    match schedules.cancel_on(shard, &self.id).await {
-                        Ok(true) => return store.set_cancelled(&self.id).await.map(|()| true),
-                        Ok(false) => {}
-                        Err(CallFailed::Refused(refused))
-                            if refused.reason.as_deref() == Some("being_appended") =>
-                        {
-                            sleep(POLL_PAUSE_MAX).await;
-                        }
-                        Err(failed) => return Err(failed),
+                QueueJobState::Cancelled => Err(ResultFailed::Cancelled { id }),
+                QueueJobState::Expired => Err(ResultFailed::Expired { id }),
+                QueueJobState::Unknown => Err(ResultFailed::Unknown { id }),
+                QueueJobState::Scheduled
+                | QueueJobState::Waiting
+                | QueueJobState::Running
+                | QueueJobState::Retrying => {
+                    if started.elapsed() < wait {
+                        continue;
                     }
+                    Err(ResultFailed::Unfinished { id })
                 }
-                Found::InStream(job) => {
-                    let job = self.queue.group().cancel(job.address).await?;
-                    return Ok(job.state == JobState::Cancelled);
-                }
-                Found::Cancelled => return Ok(true),
-                Found::Nowhere => return Ok(false),
-            }
-        }
-    }
-
-    async fn store(&self) -> Result<Store<'_>, CallFailed> {
-        Ok(Store {
-            queue: &self.queue,
-            incarnation: self.queue.open().await?.incarnation,
-        })
-    }
-
-    async fn find(&self, store: Store<'_>) -> Result<Found, CallFailed> {
-        if let Ok(address) = self.id.parse::<JobAddress>() {
-            return match self.find_at(address).await {
-                Err(CallFailed::Refused(_)) if address.shard >= self.queue.open().await?.shards => {
-                    Ok(Found::Nowhere)
-                }
-                found => found,
             };
         }
-        Ok(match self.locate(store, store.id(&self.id).await?).await? {
-            Found::InStream(address) => self.find_at(address).await?,
-            Found::Scheduled { shard, due_ms } => Found::Scheduled { shard, due_ms },
-            Found::Cancelled => Found::Cancelled,
-            Found::Nowhere => Found::Nowhere,
-        })
     }
 
-    /// Whether a job has this id. An operator may have cancelled it without changing its entry.
-    pub(super) async fn exists(
-        &self,
-        store: Store<'_>,
-        known: IdEntry,
-    ) -> Result<bool, CallFailed> {
-        match self.locate(store, known).await {
-            Ok(found) => Ok(matches!(
-                found,
-                Found::Scheduled { .. } | Found::InStream(_)
-            )),
-            // A client that may only add jobs cannot search the stream.
-            Err(failed) if failed.code() == Code::Forbidden.name() => Ok(true),
-            Err(failed) => Err(failed),
-        }
-    }
-
-    /// Follows the entry of a job with an id, and updates it.
-    async fn locate(
-        &self,
-        store: Store<'_>,
-        known: IdEntry,
-    ) -> Result<Found<JobAddress>, CallFailed> {
-        let schedule = match known.whereabouts {
-            Some(Whereabouts::Scheduled(schedule)) => schedule,
-            Some(Whereabouts::Appended(address)) => return Ok(Found::InStream(address)),
-            Some(Whereabouts::Cancelled) => return Ok(Found::Cancelled),
-            Some(Whereabouts::Gone) | None => return Ok(Found::Nowhere),
+    /// Cancels the job, and returns whether it is cancelled now. A handler that is running it
+    /// [is cancelled](crate::ActiveJob::is_cancelled) too.
+    pub async fn cancel(&self) -> Result<bool, CallFailed> {
+        let ask = |get: QueueGet| {
+            let cancel = QueueCancel {
+                shard: get.shard,
+                group: get.group,
+                id: get.id,
+                offset: get.offset,
+            };
+            self.ask_once_appended(get.shard, cancel)
         };
-        let shard = schedule.shard;
-        let schedules = self.queue.0.client.schedule(self.queue.name())?;
-        if let Some(due_ms) = schedules.due_on(shard, &self.id).await? {
-            return Ok(Found::Scheduled { shard, due_ms });
-        }
-        let (whereabouts, found) = match Box::pin(self.queue.search(&self.id, schedule)).await? {
-            Some(address) => (Whereabouts::Appended(address), Found::InStream(address)),
-            None if now_ms() < schedule.due_ms => (Whereabouts::Cancelled, Found::Cancelled),
-            None => (Whereabouts::Gone, Found::Nowhere),
+        let found = self.find(ask).await?;
+        Ok(found.is_some_and(|(_, got)| got.job.state == JobState::Cancelled))
+    }
+
+    /// Runs a scheduled or retrying job now, or redrives a dead one. Returns `false` for a job in any other state.
+    pub async fn retry(&self) -> Result<bool, CallFailed> {
+        let Some((shard, got)) = self.find(|get| self.queue.get(get)).await? else {
+            return Ok(false);
         };
-        let noted = store.set_id_if(&self.id, whereabouts, known.unchanged, Duration::ZERO);
-        if let Err(failed) = noted.await {
-            tracing::debug!(%failed, "cannot note where a job is; the next look searches again");
-        }
-        Ok(found)
-    }
-
-    async fn find_at(&self, address: JobAddress) -> Result<Found, CallFailed> {
-        let job = self.queue.group().job_status(address).await?;
-        Ok(Found::InStream(job))
-    }
-}
-
-impl Found {
-    fn state(&self) -> QueueJobState {
-        match self {
-            Self::Scheduled { .. } => QueueJobState::Scheduled,
-            Self::Cancelled => QueueJobState::Cancelled,
-            Self::Nowhere => QueueJobState::Unknown,
-            Self::InStream(job) => match job.state {
-                JobState::Waiting => QueueJobState::Waiting,
-                JobState::Running => QueueJobState::Running,
-                JobState::Retrying => QueueJobState::Retrying,
-                JobState::Done => QueueJobState::Done,
-                JobState::Dead => QueueJobState::Dead,
-                JobState::Cancelled => QueueJobState::Cancelled,
-                JobState::Forgotten | JobState::Absent | _ => QueueJobState::Unknown,
-            },
+        let (group, offset) = (self.queue.group(), got.job.offset);
+        match QueueJobState::of(got.job.state) {
+            QueueJobState::Scheduled => {
+                let id = self.id.as_str().into();
+                let run = self.ask_once_appended(shard, ScheduleRun { shard, id });
+                run.await.map(|_| true)
+            }
+            QueueJobState::Retrying => {
+                let retried = group.retry_now(JobAddress { shard, offset });
+                retried.await.map(|_| true)
+            }
+            QueueJobState::Dead => Ok(group.redrive(shard, Some(&[offset])).await?.count > 0),
+            QueueJobState::Waiting
+            | QueueJobState::Running
+            | QueueJobState::Done
+            | QueueJobState::Cancelled
+            | QueueJobState::Expired
+            | QueueJobState::Unknown => Ok(false),
         }
     }
-}
 
-pub(super) fn longer_pause(pause: Duration) -> Duration {
-    (pause * 3 / 2).min(POLL_PAUSE_MAX)
+    /// Sends a call, and repeats it while the job is on its way from the schedules to the stream.
+    async fn ask_once_appended<A: Asks + Clone>(
+        &self,
+        shard: u32,
+        call: A,
+    ) -> Result<A::Reply, CallFailed> {
+        let deadline = Instant::now() + self.queue.request_timeout();
+        let how = CallOptions::new(Repeat::Always);
+        loop {
+            match self.queue.ask(shard, call.clone(), how).await {
+                Err(CallFailed::Refused(refused))
+                    if refused.reason.as_deref() == Some("being_appended")
+                        && Instant::now() < deadline => {}
+                answer => return answer,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    pub(super) fn name(&self) -> JobName {
+        match self.id.parse() {
+            Ok(address) => JobName::Address(address),
+            Err(_) if (1..=ID_BYTES_MAX).contains(&self.id.len()) => {
+                JobName::Id(self.id.as_str().into())
+            }
+            Err(_) => JobName::Invalid,
+        }
+    }
+
+    /// Calls `ask` for the job's shard. If the stream may have been replaced, it does so once more with the new layout.
+    async fn find<F>(&self, ask: impl Fn(QueueGet) -> F) -> Result<Found, CallFailed>
+    where
+        F: Future<Output = Result<QueueGot, CallFailed>>,
+    {
+        let mut may_repeat = self.queue.fresh_layout().is_some();
+        loop {
+            match self.find_once(&ask).await {
+                Err(failed) if may_repeat && may_be_misrouted(&failed) => may_repeat = false,
+                found => return found,
+            }
+        }
+    }
+
+    async fn find_once<F>(&self, ask: &impl Fn(QueueGet) -> F) -> Result<Found, CallFailed>
+    where
+        F: Future<Output = Result<QueueGot, CallFailed>>,
+    {
+        let queue = &self.queue;
+        let layout = queue.layout(WhenMissing::Fail).await?;
+        let id = match self.name() {
+            JobName::Id(id) => id,
+            JobName::Invalid => return Ok(None),
+            JobName::Address(JobAddress { shard, offset }) => {
+                if shard >= layout.stream.shards {
+                    queue.doubt_layout();
+                    if shard >= queue.layout(WhenMissing::Fail).await?.stream.shards {
+                        return Ok(None);
+                    }
+                }
+                let mut get = queue.get_call(shard);
+                get.offset = Some(offset);
+                return Ok(Some((shard, ask(get).await?)));
+            }
+        };
+        let home = layout.home(&self.id);
+        let remembered = self.shard.filter(|shard| *shard < layout.stream.shards);
+        let mut shard = remembered.unwrap_or(home);
+        let mut has_asked_home = false;
+        for _ in 0..SHARDS_ASKED_MAX {
+            has_asked_home |= shard == home;
+            let mut get = queue.get_call(shard);
+            get.id = Some(id.clone());
+            let got = ask(get).await?;
+            let is_unknown = QueueJobState::of(got.job.state) == QueueJobState::Unknown;
+            shard = match got.elsewhere {
+                Some(elsewhere) => elsewhere,
+                None if is_unknown && !has_asked_home => home,
+                None => return Ok(Some((shard, got))),
+            };
+        }
+        Ok(None)
+    }
 }

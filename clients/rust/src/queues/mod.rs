@@ -1,30 +1,40 @@
 //! Job queues with ids, status, progress and results.
 //!
-//! A queue is a stream and a group. A job's state comes from the group, and the rest from a cache (`store.rs`).
+//! A queue is a stream and a group, and each shard knows its own jobs. `layout` finds a job's shard, `sender` and
+//! `transaction` add jobs, `handle` asks about them, `work` runs them, and `adopt` takes over an older release's queue.
 
 mod add;
+mod adopt;
 mod handle;
-mod search;
-mod store;
+mod layout;
+mod list;
+mod released;
+mod sender;
 mod transaction;
 mod work;
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use felix_model::CacheName;
+use felix_wire::error::Code;
+use felix_wire::extension::requests::{Asks, NOT_ADOPTED, QueueGet, QueueGot, Text};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
 pub use self::add::NewJob;
+pub use self::adopt::Adoption;
 pub use self::handle::{JobHandle, QueueJobState, QueueJobStatus};
-use crate::catalogue::{CacheSettings, StreamDescription, StreamSettings, SyncMode};
+use self::layout::{KnownLayout, WhenMissing};
+pub use self::list::{QueueJob, QueueJobPage};
+use self::sender::Senders;
+pub(crate) use self::transaction::JobWrites;
+use crate::calls::{CallOptions, Repeat};
+use crate::catalogue::StreamDescription;
 use crate::client::Client;
 use crate::error::{CallFailed, Refused};
-use crate::groups::Group;
-use crate::keyed::Cache;
-
-/// The header that holds the id of a job that was delayed or given an id.
-const ID_HEADER: &str = "felix-job-id";
+use crate::groups::{Group, millis};
 
 const GROUP_DEFAULT: &str = "workers";
 
@@ -33,17 +43,23 @@ const KEEP_DEFAULT: Duration = Duration::from_secs(24 * 3_600);
 /// A shorter time could end before a waiting caller has read the result.
 const KEEP_MIN: Duration = Duration::from_secs(1);
 
-/// The options of a queue. The programs that add its jobs and those that run them should agree on them.
+/// The pause before a call is repeated at a shard that is not ready for it.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// How many reads are under way at once when many jobs are looked up.
+const READS_IN_FLIGHT: usize = 256;
+
+/// The options of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[must_use]
 pub struct QueueOptions {
-    group: String,
+    group: Option<String>,
     creates: bool,
-    keep: Duration,
+    keep: Option<Duration>,
     keeps_results: bool,
 }
 
-/// A job queue. Clones share their producer, so make it once. Made by [`Client::queue`].
+/// A job queue. Clones share their requests and the order of their jobs, so make it once. Made by [`Client::queue`].
 ///
 /// ```no_run
 /// # use felix_client::{Client, Error, QueueOptions};
@@ -65,44 +81,52 @@ struct Shared {
     name: String,
     options: QueueOptions,
     group: Group,
-    cache: Cache,
-    /// Whether the stream was found fit for jobs, and has not been missed since.
-    is_open: AtomicBool,
-    /// Lets concurrent adds share one check of the stream.
+    /// Replaces `group` if the options name none.
+    catalogued_group: OnceLock<Group>,
+    layout: Mutex<KnownLayout>,
+    /// Lets concurrent calls share one look at the catalogue.
     opening: tokio::sync::Mutex<()>,
+    /// Lets concurrent calls share one adoption.
+    adopting: tokio::sync::Mutex<()>,
+    /// Whether a shard has answered a call, which shows that no adoption is needed.
+    has_answered: AtomicBool,
+    has_warned_of_keep: AtomicBool,
+    senders: Mutex<Senders>,
 }
 
 impl Default for QueueOptions {
     fn default() -> Self {
         Self {
-            group: GROUP_DEFAULT.to_owned(),
+            group: None,
             creates: false,
-            keep: KEEP_DEFAULT,
+            keep: None,
             keeps_results: true,
         }
     }
 }
 
 impl QueueOptions {
-    /// The group that runs the jobs; `workers` by default.
+    /// The group that runs the jobs. By default it is the one that the queue was created with, or else `workers`.
     pub fn group(mut self, name: impl Into<String>) -> Self {
-        self.group = name.into();
+        self.group = Some(name.into());
         self
     }
 
-    /// Whether to create the stream and its cache on first use, if they are missing. Both then flush `on_commit`.
+    /// Whether to create the queue on first use, if it is missing. It then flushes `on_commit`. If it is deleted later,
+    /// only an add or [`Queue::open`] creates it again.
     pub fn create(mut self, creates: bool) -> Self {
         self.creates = creates;
         self
     }
 
-    /// How long results and progress are kept, and ids after their job was due; a day by default.
+    /// How long a job, its id and its result are known after its end; a day by default. It applies to a new queue and to
+    /// an ordinary stream. An existing queue keeps its own setting.
     pub fn keep(mut self, keep: Duration) -> Self {
-        self.keep = keep;
+        self.keep = Some(keep);
         self
     }
 
-    /// Whether workers store results, which costs one write for each job. They do by default.
+    /// Whether workers store results. They do by default.
     pub fn results(mut self, keeps_results: bool) -> Self {
         self.keeps_results = keeps_results;
         self
@@ -110,27 +134,29 @@ impl QueueOptions {
 }
 
 impl Client {
-    /// Returns the queue that consists of the stream `name` and the cache `name.jobs`. It makes no call yet.
+    /// Returns the queue whose stream is `name`. It makes no call yet.
     ///
     /// # Errors
     /// The code is `invalid_argument` for a bad name or option.
     pub fn queue(&self, name: &str, options: QueueOptions) -> Result<Queue, CallFailed> {
-        if options.keep < KEEP_MIN {
+        if options.keep.is_some_and(|keep| keep < KEEP_MIN) {
             return Err(Refused::invalid_argument("keep must be at least a second").into());
         }
-        let cache = cache_name(name);
-        if let Err(why) = CacheName::new(&cache) {
-            let message = format!("name is invalid for the queue's cache {cache:?}: {why}");
-            return Err(Refused::invalid_argument(message).into());
+        if let Err(why) = felix_model::StreamName::new(name) {
+            return Err(Refused::invalid_argument(format!("name is invalid: {why}")).into());
         }
         Ok(Queue(Arc::new(Shared {
             client: self.clone(),
             name: name.to_owned(),
-            group: self.group(name, &options.group)?,
-            cache: self.cache(&cache)?,
+            group: self.group(name, options.group.as_deref().unwrap_or(GROUP_DEFAULT))?,
+            catalogued_group: OnceLock::new(),
             options,
-            is_open: AtomicBool::new(false),
+            layout: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
+            adopting: tokio::sync::Mutex::default(),
+            has_answered: AtomicBool::new(false),
+            has_warned_of_keep: AtomicBool::new(false),
+            senders: Mutex::default(),
         })))
     }
 }
@@ -142,43 +168,146 @@ impl Queue {
         &self.0.name
     }
 
-    /// The queue's group, which has its retry policy, limits and dead letters, and can be paused.
+    /// The queue's group, which has its retry policy, limits and dead letters, and can be paused. If the options name no
+    /// group, it is `workers` until the queue is [open](Self::open).
     #[must_use]
     pub fn group(&self) -> &Group {
-        &self.0.group
+        self.0.catalogued_group.get().unwrap_or(&self.0.group)
     }
 
-    /// Describes the stream, after creating the queue if it is missing and the options allow that. The queue's other
-    /// methods do this by themselves, but those of its [group](Self::group) do not.
+    /// Describes the stream. It first creates a missing queue if the options allow that, and [adopts](Self::adopt) one of
+    /// an older release. The queue's other methods do this by themselves, but those of its [group](Self::group) do not.
     pub async fn open(&self) -> Result<StreamDescription, CallFailed> {
-        let Shared { client, name, .. } = &*self.0;
-        // A scheduled job is appended only after a flush, and a result must be as safe as its job's acknowledgement.
-        let sync = SyncMode::OnCommit;
-        if self.0.options.creates {
-            let cache = cache_name(name);
-            if client.known_cache(&cache).await?.is_none() {
-                let settings = CacheSettings::default().sync(sync);
-                client.create_cache(&cache, &settings).await?;
-            }
-            if client.known_stream(name).await?.is_none() {
-                let settings = StreamSettings::default().sync(sync);
-                client.create_stream(name, &settings).await?;
+        self.doubt_layout();
+        let layout = self.layout(WhenMissing::Create).await?;
+        if layout.stream.queue.is_some() {
+            return Ok(layout.stream.clone());
+        }
+        match self.probe().await {
+            // An account that may only add jobs cannot see that job.
+            Err(failed) if failed.code() == Code::Forbidden.name() && !is_unadopted(&failed) => {}
+            probed => drop(probed?),
+        }
+        Ok(self.layout(WhenMissing::Fail).await?.stream.clone())
+    }
+
+    /// Finds out whether the broker takes this queue's calls.
+    async fn probe(&self) -> Result<QueueGot, CallFailed> {
+        let how = CallOptions::new(Repeat::Always);
+        self.ask(0, self.probe_call(), how).await
+    }
+
+    fn probe_call(&self) -> QueueGet {
+        QueueGet {
+            offset: Some(0),
+            ..self.get_call(0)
+        }
+    }
+
+    /// A call that names no job yet.
+    fn get_call(&self, shard: u32) -> QueueGet {
+        QueueGet {
+            shard,
+            group: self.group_name(),
+            wait_ms: 0,
+            id: None,
+            offset: None,
+            wants_result: false,
+            wants_progress: false,
+            only_taken: false,
+        }
+    }
+
+    /// Sends a call to a shard's leader. If the queue is an older release's, it adopts the queue and repeats the call.
+    async fn ask<A: Asks + Clone>(
+        &self,
+        shard: u32,
+        call: A,
+        how: CallOptions,
+    ) -> Result<A::Reply, CallFailed> {
+        let mut deadline = None;
+        loop {
+            match self.ask_once(shard, call.clone(), how).await {
+                Err(failed) if is_unadopted(&failed) => match deadline {
+                    None => {
+                        Box::pin(self.adopt_on_demand()).await?;
+                        deadline = Some(Instant::now() + self.request_timeout());
+                    }
+                    // The shard's leader may learn of the adoption a moment later.
+                    Some(deadline) if Instant::now() < deadline => sleep(PAUSE).await,
+                    Some(_) => return Err(failed),
+                },
+                answer => return answer,
             }
         }
-        let Some(stream) = client.known_stream(name).await? else {
-            let message = format!("there is no queue {name}; set the option `create`");
-            return Err(Refused::by_client("not_found", message).into());
-        };
-        if !stream.durable || stream.compact {
-            let message = format!(
-                "the stream {name} could lose jobs; a queue must be durable, and not compacted"
-            );
-            return Err(Refused::invalid_argument(message).into());
+    }
+
+    async fn ask_once<A: Asks>(
+        &self,
+        shard: u32,
+        call: A,
+        how: CallOptions,
+    ) -> Result<A::Reply, CallFailed> {
+        let inner = &self.0.client.inner;
+        let names = self.0.group.names();
+        let answer = Box::pin(inner.ask_leader(None, names, shard, call, how)).await;
+        match &answer {
+            Ok(_) => self.0.has_answered.store(true, Relaxed),
+            Err(failed) if may_be_misrouted(failed) => self.doubt_layout(),
+            Err(_) => {}
         }
-        Ok(stream)
+        answer
+    }
+
+    fn group_name(&self) -> Text {
+        self.group().wire_name()
+    }
+
+    fn keep_ms(&self) -> Option<u64> {
+        self.0.options.keep.map(millis)
+    }
+
+    fn request_timeout(&self) -> Duration {
+        self.0.client.inner.brokers.config.request_timeout
     }
 }
 
-fn cache_name(queue: &str) -> String {
-    format!("{queue}.jobs")
+fn is_unadopted(failed: &CallFailed) -> bool {
+    matches!(failed, CallFailed::Refused(it) if it.reason.as_deref() == Some(NOT_ADOPTED))
+}
+
+/// Whether the stream may have been deleted, or created again with other shards.
+fn may_be_misrouted(failed: &CallFailed) -> bool {
+    let codes = [Code::NotFound, Code::InvalidRequest].map(Code::name);
+    codes.contains(&failed.code())
+}
+
+/// Runs the reads at the same time, and returns their answers in the same order.
+async fn read_all<T, F>(reads: impl IntoIterator<Item = F>) -> Result<Vec<T>, CallFailed>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, CallFailed>> + Send + 'static,
+{
+    let mut reads = reads.into_iter().enumerate();
+    let mut running = JoinSet::new();
+    let mut answers = Vec::new();
+    loop {
+        for (index, read) in reads.by_ref().take(READS_IN_FLIGHT - running.len()) {
+            running.spawn(async move { Ok::<_, CallFailed>((index, read.await?)) });
+        }
+        let Some(answer) = running.join_next().await else {
+            break;
+        };
+        answers.push(answer.map_err(interrupted)??);
+    }
+    answers.sort_by_key(|(index, _)| *index);
+    Ok(answers.into_iter().map(|(_, answer)| answer).collect())
+}
+
+/// The error of a read whose task ended without an answer.
+fn interrupted(why: impl std::fmt::Display) -> CallFailed {
+    CallFailed::Unanswered {
+        why: why.to_string(),
+        changes: false,
+    }
 }

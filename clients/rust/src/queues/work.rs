@@ -1,19 +1,36 @@
-//! Runs a queue's jobs, and stores their progress and results.
-//!
-//! A result is stored before its job is acknowledged, so no job is done without it. The first attempt that gets that far
-//! stores it without a receipt. Any later one draws a receipt, and acknowledges with it. The group's receipt therefore
-//! names the result of the attempt that finished the job.
+//! Runs a queue's jobs, stores their progress and results, and notices their cancellation.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use felix_wire::extension::requests::{Claim, JOB_ID_HEADER, QueueGet, QueueProgress};
+use tokio::time::sleep;
 
-use super::store::{Finished, NO_RECEIPT, Store};
-use super::{ID_HEADER, Queue};
-use crate::error::CallFailed;
-use crate::groups::{ActiveJob, GroupRecord, JobAddress, JobFailed, JobRunner};
+use super::handle::{LOOK_INTERVAL, WAIT_MAX};
+use super::layout::WhenMissing;
+use super::{Queue, QueueJobState};
+use crate::calls::{CallOptions, Repeat, millis_u32};
+use crate::error::{CallFailed, Refused, Retry};
+use crate::groups::{
+    AckedBy, ActiveJob, GroupRecord, JobAddress, JobFailed, JobResult, JobRunner, unsettled,
+};
+use crate::transactions::{Transaction, Transactions};
+
+/// Begins a result that stands for a problem. No JSON and no UTF-8 begins so.
+const PROBLEM_PREFIX: &[u8] = b"\xfffelix-problem:";
+
+/// The longest text of a problem, in characters.
+const PROBLEM_CHARS_MAX: usize = 1_000;
+
+/// How long a job runs before the worker watches for its cancellation. Quick jobs so cost no call.
+const WATCH_AFTER: Duration = Duration::from_millis(250);
 
 impl JobRunner {
     /// Adds a queue, like [`serve`](Self::serve), or with a weight like [`serve_weighted`](Self::serve_weighted). What
-    /// the handler returns is the job's result.
+    /// the handler returns is the job's result. If that is too large, the job is done with a
+    /// [problem](Queue::problem_result).
     pub fn serve_queue<F>(
         self,
         queue: &Queue,
@@ -24,20 +41,67 @@ impl JobRunner {
         F: Future<Output = Result<Option<Bytes>, JobFailed>> + Send + 'static,
     {
         let served = queue.clone();
-        let handle = move |job: ActiveJob| {
+        self.route_queue(queue, weight, AckedBy::Worker, move |job: ActiveJob| {
             let queue = served.clone();
+            // A handler that acknowledges its job early has returned nothing.
+            queue.note_result(&job, None);
             let handling = handler(job.clone());
             async move {
                 let result = handling.await?;
                 job.stop_time();
-                queue.store_result(&job, result).await
+                if queue.excess(result.as_ref()).is_some() {
+                    // The limit may have been raised. If that cannot be learned, the known one applies.
+                    drop(queue.layout(WhenMissing::Fail).await);
+                }
+                queue.note_result(&job, result);
+                Ok(())
+            }
+        })
+    }
+
+    /// Like [`serve_queue`](Self::serve_queue), for a handler that calls [`Transaction::finish_job`] in a transaction of
+    /// its own. Use it with [`watch_transactions`](Self::watch_transactions).
+    pub fn serve_queue_acking<F>(
+        self,
+        queue: &Queue,
+        weight: Option<u32>,
+        handler: impl Fn(ActiveJob) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), JobFailed>> + Send + 'static,
+    {
+        self.route_queue(queue, weight, AckedBy::Handler, handler)
+    }
+
+    /// Like [`serve_queue`](Self::serve_queue), but the handler's writes, its result and the job's acknowledgement commit
+    /// together. So each job takes effect exactly once, although [`Transactions::run`] may call the handler several times.
+    pub fn serve_queue_in_transactions<F>(
+        self,
+        queue: &Queue,
+        weight: Option<u32>,
+        transactions: &Transactions,
+        handler: impl Fn(Transaction, ActiveJob) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Option<Bytes>, JobFailed>> + Send + 'static,
+    {
+        let shared = Arc::new((queue.clone(), transactions.clone(), handler));
+        let transact = move |job: ActiveJob| {
+            let shared = Arc::clone(&shared);
+            async move {
+                let (queue, transactions, handler) = &*shared;
+                let job = &job;
+                let body = |transaction: Transaction| async move {
+                    transaction.ack(queue.group(), job)?;
+                    let result = handler(transaction.clone(), job.clone()).await?;
+                    transaction.finish_job(queue, job, result)?;
+                    Ok::<_, JobFailed>(())
+                };
+                transactions.run(body).await
             }
         };
-        let runner = self.before_start(queue.clone().prepare_worker());
-        match weight {
-            Some(weight) => runner.serve_weighted(queue.group(), weight, handle),
-            None => runner.serve(queue.group(), handle),
-        }
+        self.watch_transactions(transactions)
+            .serve_queue_acking(queue, weight, transact)
     }
 }
 
@@ -45,81 +109,101 @@ impl Queue {
     /// The id of a job that this queue has delivered.
     #[must_use]
     pub fn id_of(job: &GroupRecord) -> String {
-        let own = job.headers.iter().rfind(|(name, _)| name == ID_HEADER);
+        let own = job.headers.iter().rfind(|(name, _)| name == JOB_ID_HEADER);
+        let (shard, offset) = (job.shard, job.offset);
         match own.and_then(|(_, id)| id.as_ref()) {
             Some(id) => String::from_utf8_lossy(id).into_owned(),
-            None => address_of(job).to_string(),
+            None => JobAddress { shard, offset }.to_string(),
         }
     }
 
+    /// A result that makes [`JobHandle::result`](crate::JobHandle::result) fail with
+    /// [`Unusable`](crate::ResultFailed::Unusable) and this text. Return it if the work is done but its value cannot be stored.
+    #[must_use]
+    pub fn problem_result(text: &str) -> Bytes {
+        let text: String = text.chars().take(PROBLEM_CHARS_MAX).collect();
+        [PROBLEM_PREFIX, text.as_bytes()].concat().into()
+    }
+
     /// Stores how far this attempt has come, for the job's [status](crate::JobHandle::status).
+    ///
+    /// # Errors
+    /// The code is `stale_claim` if the attempt has ended.
     pub async fn report_progress(
         &self,
         job: &GroupRecord,
         progress: impl Into<Bytes>,
     ) -> Result<(), CallFailed> {
-        let store = self.store_of(job);
-        let progress = progress.into();
-        store
-            .set_progress(address_of(job), job.attempts, progress)
-            .await
-    }
-
-    /// Fails before any job has run, if its result could not be stored.
-    async fn prepare_worker(self) -> Result<(), CallFailed> {
-        let store = Store {
-            queue: &self,
-            incarnation: self.open().await?.incarnation,
+        let (offset, attempts) = (job.offset, job.attempts);
+        let call = QueueProgress {
+            shard: job.shard,
+            group: self.group_name(),
+            claim: Claim { offset, attempts },
+            progress: progress.into(),
+            incarnation: job.origin.known_incarnation(),
         };
-        if self.0.options.keeps_results {
-            store.check_writable().await?;
-        }
-        Ok(())
-    }
-
-    async fn store_result(&self, job: &ActiveJob, result: Option<Bytes>) -> Result<(), JobFailed> {
-        if !self.0.options.keeps_results {
-            return Ok(());
-        }
-        let store = self.store_of(job);
-        let finished = Finished {
-            attempts: job.attempts,
-            result,
-        };
-        let mut receipt = NO_RECEIPT;
-        loop {
-            let added = store.add_result(address_of(job), receipt, &finished).await;
-            if added.map_err(|failed| unstored(&failed))? {
-                break;
+        let how = CallOptions::new(Repeat::Always);
+        let settled = self.ask(job.shard, call, how).await?;
+        match unsettled(&settled.unsettled).pop() {
+            Some(stale) => {
+                let message = "this attempt has ended, so its progress was not stored";
+                Err(Refused::by_client(&stale.code, message).into())
             }
-            receipt = getrandom::u64()?;
+            None => Ok(()),
         }
-        if receipt != NO_RECEIPT {
-            job.set_receipt(receipt);
-        }
-        Ok(())
     }
 
-    fn store_of(&self, job: &GroupRecord) -> Store<'_> {
-        Store {
-            queue: self,
-            incarnation: job.origin.incarnation,
+    /// Fails before any job has run, if the broker would refuse its result.
+    pub(crate) async fn prepare_worker(&self) -> Result<(), CallFailed> {
+        self.doubt_layout();
+        self.layout(WhenMissing::Fail).await?;
+        self.probe().await.map(drop)
+    }
+
+    /// Ends only if the job is cancelled.
+    pub(crate) async fn cancellation(&self, job: &GroupRecord) {
+        sleep(WATCH_AFTER).await;
+        let get = QueueGet {
+            offset: Some(job.offset),
+            wait_ms: millis_u32(WAIT_MAX),
+            ..self.get_call(job.shard)
+        };
+        loop {
+            let got = Box::pin(self.get(get.clone())).await;
+            match got.map(|got| QueueJobState::of(got.job.state)) {
+                Ok(QueueJobState::Cancelled) => return,
+                Ok(state) if state.is_unfinished() => {}
+                Err(failed) if failed.retry() != Retry::Fatal => sleep(LOOK_INTERVAL).await,
+                Ok(_) | Err(_) => return pending().await,
+            }
         }
+    }
+
+    fn note_result(&self, job: &ActiveJob, result: Option<Bytes>) {
+        if self.0.options.keeps_results {
+            job.set_result(JobResult {
+                value: self.storable(result),
+                keep_ms: self.keep_ms(),
+            });
+        }
+    }
+
+    /// Replaces a result that is too large with a problem.
+    pub(super) fn storable(&self, result: Option<Bytes>) -> Option<Bytes> {
+        let problem = self.excess(result.as_ref());
+        problem.as_deref().map(Self::problem_result).or(result)
+    }
+
+    /// Describes the problem of a result that is over the stream's record limit.
+    fn excess(&self, result: Option<&Bytes>) -> Option<String> {
+        let bytes = result?.len();
+        let limit = self.last_layout()?.stream.max_record_bytes as usize;
+        (bytes > limit).then(|| format!("the result has {bytes} bytes, but the limit is {limit}"))
     }
 }
 
-fn address_of(job: &GroupRecord) -> JobAddress {
-    JobAddress {
-        shard: job.shard,
-        offset: job.offset,
-    }
-}
-
-fn unstored(failed: &CallFailed) -> JobFailed {
-    let reason = format!("the handler succeeded, but its result was not stored: {failed}");
-    match failed.code() {
-        // Another attempt would repeat the handler's work, and fail in the same way.
-        "limit_exceeded" => JobFailed::reject(reason),
-        _ => reason.into(),
-    }
+/// The text of a [problem](Queue::problem_result).
+pub(super) fn problem_in(result: &[u8]) -> Option<String> {
+    let text = result.strip_prefix(PROBLEM_PREFIX)?;
+    Some(String::from_utf8_lossy(text).into_owned())
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use felix_model::transaction::{ProducerEpoch, Stamp, set_transactional};
 use felix_model::{BatchOptions, ProducerId, ProducerStamp};
 use felix_wire::error::Code;
+use felix_wire::extension::requests::JobWrite;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -63,6 +64,7 @@ struct Plan {
     caches: List<CacheWrite>,
     claims: List<ClaimsOf>,
     schedules: List<ScheduleWrite>,
+    jobs: Option<List<JobWrite>>,
 }
 
 /// One commit under one transactional id.
@@ -113,6 +115,7 @@ async fn commit_with_id(
         let plan = Plan {
             caches: writes.caches()?,
             claims: writes.claims()?,
+            jobs: writes.jobs.encode()?,
             schedules: Box::pin(route_schedules(inner, writes.schedules)).await?,
             shards: route(inner, writes.records).await?,
         };
@@ -198,14 +201,11 @@ async fn route_schedules(
 }
 
 /// The shard that the broker would choose outside a transaction, because only that shard knows the id.
-pub(super) async fn shard_of_scheduled(
+async fn shard_of_scheduled(
     inner: &Inner,
     scheduled: &Scheduled,
 ) -> Result<u32, TransactionFailed> {
     let Scheduled { publish, id, .. } = scheduled;
-    if let Some(shard) = publish.shard {
-        return Ok(shard);
-    }
     // If the stream does not exist, the coordinator says so.
     let Some(width) = width(inner, &publish.stream).await? else {
         return Ok(0);
@@ -215,10 +215,7 @@ pub(super) async fn shard_of_scheduled(
 }
 
 /// Returns the stream's shard count and routing, or `None` if the stream does not exist.
-pub(super) async fn width(
-    inner: &Inner,
-    stream: &Names,
-) -> Result<Option<Width>, TransactionFailed> {
+async fn width(inner: &Inner, stream: &Names) -> Result<Option<Width>, TransactionFailed> {
     let known = inner.widths.0.lock().get(stream).copied();
     if let Some((width, _)) = known.filter(|(_, until)| *until > Instant::now()) {
         return Ok(Some(width));
@@ -475,6 +472,7 @@ impl Commit<'_> {
             caches: plan.caches.clone(),
             claims: plan.claims.clone(),
             schedules: plan.schedules.clone(),
+            jobs: plan.jobs.clone(),
         };
         self.raw.ask_coordinator(commit, Repeat::Never).await
     }

@@ -6,6 +6,7 @@
 
 mod commit;
 mod ids;
+mod once;
 mod outcome;
 mod transaction;
 mod validation;

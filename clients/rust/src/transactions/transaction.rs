@@ -19,6 +19,7 @@ use crate::error::{CallFailed, Refused, Retry, TransactionFailed};
 use crate::groups::{ActiveJob, Claim, Group, GroupRecord, Origin};
 use crate::keyed::{Condition, Delayed, random_id, unix_ms};
 use crate::limits::RETRY_TIME_MIN;
+use crate::queues::JobWrites;
 use crate::record::Record;
 
 /// The waits between attempts. They start short, because a conflict ends as soon as the other transaction's commit
@@ -274,29 +275,11 @@ impl Transaction {
         Ok(id)
     }
 
-    /// Like [`Self::schedule`], but returns the record's shard.
-    pub(crate) async fn schedule_located(
+    pub(crate) fn edit_jobs<T>(
         &self,
-        stream: &str,
-        record: Delayed,
-    ) -> Result<u32, TransactionFailed> {
-        let mut scheduled = self.scheduled(stream, record)?;
-        let shard = commit::shard_of_scheduled(&self.client().inner, &scheduled).await?;
-        scheduled.publish.shard = Some(shard);
-        self.edit(|writes| writes.schedules.push(scheduled))?;
-        Ok(shard)
-    }
-
-    /// Like [`Self::publish`], but returns the record's shard.
-    pub(crate) async fn publish_located(
-        &self,
-        stream: &str,
-        record: Record,
-    ) -> Result<u32, TransactionFailed> {
-        let width = commit::width(&self.client().inner, &self.client().named(stream)?).await?;
-        let shard = width.map_or(0, |it| it.choose_shard(record.key.as_deref()));
-        self.publish_to(stream, shard, record)?;
-        Ok(shard)
+        edit: impl FnOnce(&mut JobWrites) -> T,
+    ) -> Result<T, TransactionFailed> {
+        self.edit(|writes| edit(&mut writes.jobs))
     }
 
     pub(crate) fn client(&self) -> &Client {

@@ -82,10 +82,16 @@ impl JobRunner {
     /// Declares that each handler [acknowledges its job](Transaction::ack) in a transaction with these options. The
     /// worker then stops if it cannot use their id, as [`WorkerOptions::run_with_handler_acks`] does.
     pub fn handler_acks(self, transactions: &Transactions) -> Self {
+        self.watch_transactions(transactions).without_acks()
+    }
+
+    /// Stops the worker if a handler fails because the client cannot use the id of these transactions. That attempt does
+    /// not count. It may be called for several ids.
+    pub fn watch_transactions(self, transactions: &Transactions) -> Self {
         let ids = &transactions.client.inner.transactional_ids;
         let pool = ids.pool(&transactions.id);
         let timeout_ms = transactions.timeout_ms();
         pool.set_refusal(timeout_ms, None);
-        self.without_acks(Box::new(move || pool.refusal(timeout_ms)))
+        self.check_faults(Box::new(move || pool.refusal(timeout_ms)))
     }
 }

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use felix_model::transaction::WRITES_BYTES_MAX;
 use felix_wire::error::Code;
 use felix_wire::extension::requests::{self as wire, List, Text};
-use felix_wire::extension::transactions::{CacheWrite, ClaimsOf, TransactionError, TransactionGot};
+use felix_wire::extension::transactions::{CacheWrite, ClaimsOf, TransactionGot};
 use felix_wire::publish::Names;
 
 use crate::error::TransactionFailed;
 use crate::groups::Claim;
 use crate::keyed::{Condition, oversized, ttl_ms, unsendable};
+use crate::queues::JobWrites;
 use crate::record::Record;
 
 #[derive(Debug, Default)]
@@ -21,6 +22,7 @@ pub(super) struct Writes {
     pub(super) records: Vec<Publish>,
     entries: BTreeMap<Key, Entry>,
     pub(super) schedules: Vec<Scheduled>,
+    pub(super) jobs: JobWrites,
     counters: BTreeMap<Key, Counter>,
     /// The offset and the attempt of each acknowledged record.
     claims: BTreeMap<GroupShard, BTreeSet<(u64, u32)>>,
@@ -97,6 +99,7 @@ impl Writes {
     pub(super) fn is_empty(&self) -> bool {
         self.records.is_empty()
             && self.schedules.is_empty()
+            && self.jobs.is_empty()
             && self.entries.is_empty()
             && self.counters.is_empty()
             && self.claims.is_empty()
@@ -106,6 +109,7 @@ impl Writes {
     pub(super) fn is_read_only(&self) -> bool {
         self.records.is_empty()
             && self.schedules.is_empty()
+            && self.jobs.is_empty()
             && self.claims.is_empty()
             && self.entries.values().all(|entry| !entry.is_written)
             && self.counters.values().all(|it| it.delta.is_none())
@@ -365,9 +369,5 @@ pub(super) fn within_limit<T>(list: List<T>, what: &str) -> Result<List<T>, Tran
     if bytes <= WRITES_BYTES_MAX {
         return Ok(list);
     }
-    let message = format!(
-        "the transaction has {bytes} bytes of {what}, but the limit is {WRITES_BYTES_MAX}; split it"
-    );
-    let code = TransactionError::LimitExceeded.word();
-    Err(TransactionFailed::refused(code, message))
+    Err(TransactionFailed::over_limit(what, bytes, WRITES_BYTES_MAX))
 }

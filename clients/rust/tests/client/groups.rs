@@ -33,6 +33,7 @@ fn claimed(offset: u64) -> wire::Claimed {
 pub(super) fn polled(offsets: impl IntoIterator<Item = u64>) -> Reply {
     let records = List::build(offsets.into_iter().map(claimed)).unwrap();
     Reply::GroupPoll(GroupPolled {
+        alone: false,
         records,
         incarnation: None,
     })

@@ -22,6 +22,8 @@ mod producer;
 #[cfg(test)]
 mod publish;
 #[cfg(test)]
+mod queues;
+#[cfg(test)]
 mod raw;
 #[cfg(test)]
 mod reading;

@@ -18,8 +18,10 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
     let mut asks = keyed_asks(p);
     asks.extend(group_asks(p));
     asks.extend(other_asks(p));
+    asks.extend(crate::queue_samples::asks(p));
     asks.extend(crate::job_samples::asks(p));
     asks.extend(worker_asks(p));
+    asks.sort_by_key(|ask| ask.kind().number());
     asks
 }
 
@@ -317,6 +319,8 @@ fn worker_asks(p: &Parts) -> Vec<Ask> {
         }
         .into(),
         GroupClaim {
+            isolates: false,
+            busy: false,
             shard,
             group: p.text(),
             consumer: p.text(),

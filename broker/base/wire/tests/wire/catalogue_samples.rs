@@ -1,8 +1,8 @@
 //! One of every call about the catalogue and of every reply.
 
 use felix_wire::extension::raw::{
-    CatalogueCreate, CatalogueCreated, CatalogueDelete, CatalogueDeleted, CatalogueGet,
-    CatalogueGot, CatalogueList, CatalogueListed,
+    CatalogueChange, CatalogueChanged, CatalogueCreate, CatalogueCreated, CatalogueDelete,
+    CatalogueDeleted, CatalogueGet, CatalogueGot, CatalogueList, CatalogueListed,
 };
 use felix_wire::extension::requests::{Ask, Reply};
 
@@ -35,6 +35,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             is_cache,
         }
         .into(),
+        CatalogueChange { patch: p.value() }.into(),
     ]
 }
 
@@ -51,5 +52,6 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
         }),
         Reply::CatalogueCreate(CatalogueCreated { is_new: p.set }),
         Reply::CatalogueDelete(CatalogueDeleted {}),
+        Reply::CatalogueChange(CatalogueChanged {}),
     ]
 }

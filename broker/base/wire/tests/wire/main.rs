@@ -25,6 +25,8 @@ mod negotiation;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
+mod queue_samples;
+#[cfg(test)]
 mod raw;
 #[cfg(test)]
 mod raw_samples;

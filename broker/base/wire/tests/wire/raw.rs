@@ -8,10 +8,10 @@ use felix_wire::frame::{Incoming, split};
 use felix_wire::{Code, Failure};
 use proptest::prelude::*;
 
-use crate::raw_samples;
 use crate::requests::{call, names, parts, reply, words};
 use crate::samples::Parts;
 use crate::support::{Content, EVERYTHING, hex, read, rows, to_hex};
+use crate::{raw_samples, transaction_samples};
 
 /// The frames of `raw.txt`, made from values.
 fn written() -> Vec<(String, Bytes)> {
@@ -24,6 +24,9 @@ fn written() -> Vec<(String, Bytes)> {
             let name = format!("{}, answered, {what}", words(answer.kind()));
             frames.push((name, reply(&answer)));
         }
+    }
+    for ask in transaction_samples::asks_with_jobs(&Parts::most()) {
+        frames.push((format!("{}, with jobs", words(ask.kind())), call(ask)));
     }
     frames
 }

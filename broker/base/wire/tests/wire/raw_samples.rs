@@ -569,6 +569,7 @@ fn consumer_replies(p: &Parts) -> Vec<Reply> {
         Reply::ShareAttach(share.clone()),
         Reply::ShareDetach(share),
         Reply::ShareAcquire(GroupPolled {
+            alone: false,
             records: List::default(),
             incarnation: p.number(),
         }),

@@ -18,8 +18,10 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
     let mut replies = keyed_replies(p);
     replies.extend(group_replies(p));
     replies.extend(other_replies(p));
+    replies.extend(crate::queue_samples::replies(p));
     replies.extend(crate::job_samples::replies(p));
     replies.extend(worker_replies(p));
+    replies.sort_by_key(|reply| reply.kind().number());
     replies
 }
 
@@ -118,6 +120,7 @@ fn group_replies(p: &Parts) -> Vec<Reply> {
     };
     vec![
         Reply::GroupPoll(GroupPolled {
+            alone: false,
             records: p.list(claimed),
             incarnation: p.number(),
         }),
@@ -206,6 +209,7 @@ fn worker_replies(p: &Parts) -> Vec<Reply> {
         Reply::GroupPolicyGet(GroupPolicy { policy }),
         Reply::GroupPolicySet(GroupPolicy { policy }),
         Reply::GroupClaim(GroupPolled {
+            alone: false,
             records: List::default(),
             incarnation: p.number(),
         }),

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use felix_wire::extension::requests::{
-    Ask, Call, CallKind, CounterValue, GroupPoll, Listed, Reply, Text,
+    Ask, Call, CallKind, CounterValue, GroupPoll, GroupPolled, List, Listed, Reply, Text,
 };
 use felix_wire::extension::{Extension, ExtensionReply, Kind, Refused, Request};
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
@@ -63,6 +63,18 @@ fn written() -> Vec<(String, Bytes)> {
     for ask in ask_samples::numbered_asks(&Parts::most()) {
         frames.push((format!("{}, numbered", words(ask.kind())), call(ask)));
     }
+    for ask in ask_samples::asks(&Parts::most()) {
+        if let Ask::GroupClaim(mut claim) = ask {
+            (claim.isolates, claim.busy) = (true, true);
+            frames.push(("group claim, isolating".to_owned(), call(claim.into())));
+        }
+    }
+    let alone = Reply::GroupClaim(GroupPolled {
+        records: List::default(),
+        incarnation: None,
+        alone: true,
+    });
+    frames.push(("group claim, answered, alone".to_owned(), reply(&alone)));
     frames
 }
 

@@ -4,7 +4,9 @@ use felix_wire::extension::raw::{
     FetchShard, FetchStream, FetchedShard, KafkaCommits, OffsetAsk, OffsetFound, OffsetOf,
     OffsetsOf, RawAppended, RawOffsetsFound,
 };
-use felix_wire::extension::requests::{Ask, Claim, GroupShare, Header, List, Reply};
+use felix_wire::extension::requests::{
+    Ask, Claim, GroupShare, Header, List, QueueHolds, QueueReaders, Reply,
+};
 use felix_wire::extension::transactions::{
     Aborted, CacheWrite, ClaimsOf, KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer,
     ParticipantControl, ParticipantListing, ParticipantSchedule, ProducerListing, ScheduleWrite,
@@ -14,6 +16,7 @@ use felix_wire::extension::transactions::{
     TransactionList, TransactionListed, TransactionListing, TransactionOffsets,
 };
 
+use crate::queue_samples::job_writes;
 use crate::raw_samples::{error, shards_of};
 use crate::samples::{Parts, Repeats as _, repeats, settings};
 
@@ -183,6 +186,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             caches: caches.clone(),
             claims: claims.clone(),
             schedules: List::build(p.maybe(schedule_write(p))).unwrap(),
+            jobs: None,
         }
         .into(),
         ParticipantControl {
@@ -211,6 +215,19 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             claims,
             schedules: List::build(p.maybe(schedule_write(p))).unwrap(),
             owner: None,
+            jobs: None,
+        }
+        .into(),
+        QueueReaders {
+            coordinator: 1,
+            incarnation: p.wide,
+            shard,
+        }
+        .into(),
+        QueueHolds {
+            incarnation: p.wide,
+            shard,
+            ids: List::build(p.maybe(p.text())).unwrap(),
         }
         .into(),
         GroupShare {
@@ -295,6 +312,11 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
     let of_participant = ParticipantAnswer {
         error,
         message: p.text(),
+        found: None,
+    };
+    let with_found = ParticipantAnswer {
+        found: p.maybe(List::build([p.wide]).unwrap()),
+        ..of_participant.clone()
     };
     vec![
         Reply::TransactionInit(answer.clone()),
@@ -335,6 +357,22 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
         Reply::TransactionKnown(of_participant.clone()),
         Reply::TransactionExpire(of_participant.clone()),
         Reply::ParticipantSchedule(of_participant.clone()),
+        Reply::QueueReaders(with_found.clone()),
+        Reply::QueueHolds(with_found),
         Reply::GroupShare(of_participant),
     ]
+}
+
+/// The calls that can carry jobs, with some.
+pub(crate) fn asks_with_jobs(p: &Parts) -> Vec<Ask> {
+    let with_jobs = |mut ask| {
+        if let Ask::TransactionCommit(TransactionCommit { jobs, .. })
+        | Ask::ParticipantSchedule(ParticipantSchedule { jobs, .. }) = &mut ask
+        {
+            *jobs = job_writes(p);
+            return Some(ask);
+        }
+        None
+    };
+    asks(p).into_iter().filter_map(with_jobs).collect()
 }
