@@ -3,8 +3,10 @@
 import contextlib
 import os
 import re
+import shlex
 import signal
 import subprocess
+import sys
 import textwrap
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -41,6 +43,10 @@ class Run:
     marker: str
     edits: dict[str, str] = field(default_factory=dict)
     prints: tuple[str, ...] = ()
+
+
+class RunPython(Run):
+    """Like `Run`, for a block that is a Python program."""
 
 
 @dataclass
@@ -107,6 +113,8 @@ def script_of(step: Shell | Run | Save, blocks: dict[str, str]) -> str:
     for old, new in step.edits.items():
         assert old in text, f"the block with {step.marker!r} no longer contains {old!r}"
         text = text.replace(old, new)
+    if isinstance(step, RunPython):
+        return f"{shlex.quote(sys.executable)} -B - <<'END_OF_BLOCK'\n{text}END_OF_BLOCK"
     # Removes prompts.
     return re.sub(r"^\w+[#$] ", "", text, flags=re.M)
 

@@ -29,6 +29,7 @@ A rule allows a role one action on one object: `felixctl rbac policy add ROLE OB
 
 In an object, T is a tenant and NS a namespace. Any name after the tenant can be `*`, and then so must those after it.
 A stream, a cache or a key can also be a prefix, as in `room.*`. Any right on a stream or cache also lists it and shows its settings.
+A queue is a stream, and [its calls](work-queues.md#permissions) need rights only on that stream.
 
 ID is a transactional id, which belongs to the tenant and to no namespace. It may contain `/` and `:`, and may be a prefix or `*`.
 Kafka Streams, Flink and Connect add to the name that you configure, so grant a prefix, as in `transaction:T/billing-*`.

@@ -5,8 +5,9 @@ Needs curl, jq, kcat and openssl.
 
 import pytest
 
-from ci.docs.pages import NotRun, Run, RunBy, Save, Shell, Shows, Step, follow
+from ci.docs.pages import NotRun, Run, RunBy, RunPython, Save, Shell, Shows, Step, follow
 from rig.cluster import STRETCHED
+from rig.processes import PROGRAMS as BUILT
 from rig.processes import ROOT
 
 DOCS = ROOT / "docs"
@@ -25,6 +26,9 @@ CLUSTER = Shell(f"""FELIX_CONTROLPLANE_FAILURE_TIMEOUT_MS={STRETCHED} \\
   felixctl dev --port-base 0 --ephemeral --nodes 3 --ready-file node.json &
   await test -e node.json""")
 ORDER = Shell("felixctl pub orders hello")
+# Python finds our package in the working directory, before the published one of the same name.
+OUR_PACKAGE = Shell(f"""mkdir felix; ln -s '{ROOT}'/clients/python/felix/*.py felix
+  ln -s '{BUILT}/libfelix_python.so' felix/_native.abi3.so""")
 CERTIFICATES = Shell("""mkdir -p /etc/felix && (cd /etc/felix && umask 077
   new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
   $new -subj /CN=authority -keyout ca.key -out ca.pem
@@ -170,6 +174,12 @@ PAGES: dict[str, list[Step]] = {
     "guides/jobs.md": [
         RunBy("tests/clients/test_queue_programs.py", "def send", "function send", "job.result", "job.result"),
         NotRun(DIAGRAM, "stateDiagram"),
+        DEV,
+        OUR_PACKAGE,
+        RunPython("add_many", prints=("[4, 9, 16]\n",)),
+        RunPython("expires=", prints=("job_expired\n",)),
+        RunPython("once=", prints=("1 1 2\n",)),
+        RunPython("txn.cancel", prints=("published holiday\nits timeout is cancelled\n",)),
     ],
     "guides/keyv.md": [RunBy("tests/clients/test_node_applications.py", "cache create", "KeyvFelix")],
     "guides/kubernetes.md": [
@@ -203,6 +213,7 @@ PAGES: dict[str, list[Step]] = {
     ],
     "guides/operating-jobs.md": [
         DEV,
+        Run("queue create", prints=("added job january", "scheduled", "cancelled january")),
         Run("stream create emails"),
         Run("group pause", prints=("paused send", "resumed send")),
         Run("jobs running", prints=("mail server down",)),
