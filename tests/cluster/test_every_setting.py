@@ -48,6 +48,7 @@ FIELDS = {
     ),
     "memory_bytes": Field("e2e/tests/caches.rs::an_in_memory_cache_evicts_at_its_limit_and_watchers_see_the_evictions"),
     "overflow": Field("e2e/tests/slow_reader.rs::an_in_memory_stream_with_drop_old_reports_how_many_records_were_lost"),
+    "queue": Field("cluster/test_queue_retention.py::test_finished_jobs_leave_every_disk_after_keep"),
     "region": Field(reason="any other than the cluster's own is refused"),
     "replication_factor": COPIES,
     "retention": Field("e2e/tests/retention.rs::lowered_bounds_free_the_disk_whatever_the_timestamps_and_commits"),
@@ -100,11 +101,14 @@ ALIASES = {
     "replication": "replication_factor",
     **dict.fromkeys(["retention_age", "retention_bytes", "retention_ms", "retention_size"], "retention"),
 }
+QUEUE = {"queue": {"group": "workers", "keep_ms": 1000, "removes_finished": True}}
 # Brokers would not obey the last setting of each.
 CONTRADICTIONS = [
     ("stream", {"durable": False}, {"replication_factor": 2}),
     ("stream", {"durable": False}, {"sync": "on_commit"}),
     ("stream", {"durable": False}, {"cleanup": "compact"}),
+    ("stream", {"durable": False}, QUEUE),
+    ("stream", QUEUE, {"cleanup": "compact"}),
     ("stream", {}, {"region": "eu-west"}),
     ("stream", {}, {"delivery": "AtMostOnce"}),
     ("stream", {"durable": False, "delivery": "AtMostOnce"}, {"durable": True}),

@@ -1,4 +1,4 @@
-//! Lets a broker create and delete streams and caches for one of its clients.
+//! Lets a broker create, change and delete streams and caches for one of its clients.
 
 use felix_auth::RELAY_HEADER;
 use serde_json::Value;
@@ -20,8 +20,8 @@ impl Follower {
         api.make(self.vouch_for(route)?).await
     }
 
-    /// Sends a request that deletes a stream or cache, with the permissions of a client's token for brokers.
-    pub async fn relay_delete(&self, token: &str, route: Route<()>) -> Result<(), CallFailed> {
+    /// Sends a request that changes or deletes a stream or cache, with the permissions of a client's token for brokers.
+    pub async fn relay<T>(&self, token: &str, route: Route<T>) -> Result<(), CallFailed> {
         let api = self.api().with_token(TokenSource::fixed(token));
         api.caller.send_only(self.vouch_for(route)?).await
     }

@@ -6,7 +6,9 @@ use felix_model::limits::{RECORD_BYTES_MAX, RECORD_BYTES_MIN};
 
 use crate::cluster::BrokerSpec;
 use crate::limits::{DISPLAY_NAME_BYTES_MAX, REPLICATION_FACTOR_MAX, SHARDS_MAX, TEXT_BYTES_MAX};
-use crate::record::{CacheSpec, Grouping, Policy, Retention, StreamPatch, StreamSpec};
+use crate::record::{
+    CacheSpec, Cleanup, Grouping, Policy, QueueSettings, Retention, StreamPatch, StreamSpec,
+};
 
 mod identity;
 mod template;
@@ -89,6 +91,10 @@ pub(crate) fn stream(spec: &StreamSpec) -> Result<(), Invalid> {
     retention(&spec.retention)?;
     spec.local_retention.as_ref().map_or(Ok(()), retention)?;
     kafka_configs(&spec.kafka_configs)?;
+    if let Some(settings) = &spec.queue {
+        queue(settings)?;
+        queue_storage(spec.durable, spec.cleanup.unwrap_or(Cleanup::Delete))?;
+    }
     spec.region
         .as_deref()
         .map_or(Ok(()), |region| text("region", region, TEXT_BYTES_MAX))?;
@@ -100,6 +106,31 @@ pub(crate) fn patch(patch: &StreamPatch) -> Result<(), Invalid> {
     patch.retention.as_ref().map_or(Ok(()), retention)?;
     patch.local_retention.as_ref().map_or(Ok(()), retention)?;
     patch.max_record_bytes.map_or(Ok(()), record_bytes)
+}
+
+/// The longest name of a group that brokers accept.
+const GROUP_NAME_BYTES_MAX: usize = 128;
+
+/// A client needs a moment to fetch a job's result.
+const KEEP_MS_MIN: u64 = 1_000;
+
+/// A hundred years, so that no time overflows.
+const KEEP_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
+
+pub(crate) fn queue(queue: &QueueSettings) -> Result<(), Invalid> {
+    text("queue.group", &queue.group, GROUP_NAME_BYTES_MAX)?;
+    range("queue.keep_ms", queue.keep_ms, KEEP_MS_MIN, KEEP_MS_MAX)
+}
+
+pub(crate) fn queue_storage(is_durable: bool, cleanup: Cleanup) -> Result<(), Invalid> {
+    let why = if !is_durable {
+        "a queue must be durable"
+    } else if cleanup != Cleanup::Delete {
+        "a queue cannot be compacted, because that would remove waiting jobs"
+    } else {
+        return Ok(());
+    };
+    Err(Invalid::Contradiction(why))
 }
 
 /// The size limit for a stream's Kafka settings. It is several times the size of all of Kafka's topic settings

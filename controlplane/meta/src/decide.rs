@@ -25,6 +25,7 @@ use crate::record::{
 mod creation;
 mod identity;
 mod initialize;
+mod queue;
 mod service;
 mod session;
 mod shard_quota;
@@ -396,6 +397,7 @@ impl Catalogue {
         }
         for stream in &new_streams {
             self.check_history(stream)?;
+            self.check_queue(stream)?;
         }
         let streams = new_streams;
         let caches = new_caches;
@@ -431,6 +433,8 @@ impl Catalogue {
         set(&mut now.local_retention, patch.local_retention);
         now.may_have_history |= now.history;
         self.check_history(&now)?;
+        now.queue = patch.queue.clone().or(now.queue);
+        self.check_queue(&now)?;
         set(
             &mut now.retention_covers_commits,
             patch.retention_covers_commits,

@@ -65,8 +65,8 @@ pub use lookup::{Kind, Missing};
 pub use record::{
     CACHE_MEMORY_BYTES_DEFAULT, COMPACTION_SETTINGS, CachePatch, CacheRecord, CacheSpec, Cleanup,
     CompactionSettings, Consistency, Delivery, Grouping, NamespaceRecord, NamespaceSpec, Overflow,
-    Policy, Retention, StreamKind, StreamPatch, StreamRecord, StreamSpec, SyncMode, TenantRecord,
-    Timestamps, VerifyingKey,
+    Policy, QueueSettings, Retention, StreamKind, StreamPatch, StreamRecord, StreamSpec, SyncMode,
+    TenantRecord, Timestamps, VerifyingKey,
 };
 pub use retention_hold::HOLD_AFTER_RESTORE_MS;
 pub use rule_migration::RuleMigration;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use self::stream::{
-    COMPACTION_SETTINGS, CompactionSettings, StreamPatch, StreamRecord, StreamSpec,
+    COMPACTION_SETTINGS, CompactionSettings, QueueSettings, StreamPatch, StreamRecord, StreamSpec,
 };
 
 /// A tenant.

@@ -163,6 +163,7 @@ impl Catalogue {
         }
         if let ResourceRecord::Stream(stream) = wanted {
             self.check_history(stream)?;
+            self.check_queue(stream)?;
             if stream.history && !stream.may_have_history {
                 return Err(Invalid::Contradiction(
                     "a stream with `history` needs `may_have_history`",

@@ -242,6 +242,34 @@ fn a_patch_replaces_retention_whole_and_leaves_the_rest() {
 }
 
 #[test]
+fn a_repeated_create_compares_queue_settings_only_if_it_gives_them() {
+    let mut state = with_stream();
+    run(&mut state, make_queue(1_000));
+    let create = |queue| state.decide(&create_stream(StreamSpec { queue, ..spec("s") }));
+    assert_eq!(create(None), Ok(Decision::Unchanged));
+    assert_eq!(create(Some(queue(1_000))), Ok(Decision::Unchanged));
+    assert!(matches!(
+        create(Some(queue(2_000))),
+        Err(Refused::Conflict(_))
+    ));
+}
+
+#[test]
+fn a_queue_is_durable_and_uncompacted_and_keeps_jobs_for_a_second() {
+    let mut state = with_stream();
+    assert!(matches!(
+        state.decide(&make_queue(999)),
+        Err(Refused::Invalid(_))
+    ));
+    run(&mut state, make_queue(1_000));
+    for patch in [r#"{"durable":false}"#, r#"{"cleanup":"compact"}"#] {
+        let patch = serde_json::from_str(patch).unwrap();
+        let refused = state.decide(&Command::UpdateStream(n("t"), n("ns"), n("s"), patch));
+        assert!(matches!(refused, Err(Refused::Invalid(_))), "{refused:?}");
+    }
+}
+
+#[test]
 fn a_key_is_staged_then_activated_then_the_old_one_retired() {
     let mut state = with_namespace();
     let kids = |state: &Catalogue| {
@@ -431,6 +459,22 @@ fn n<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
 
 fn spec(name: &str) -> StreamSpec {
     StreamSpec::new(n(name))
+}
+
+fn queue(keep_ms: u64) -> felix_meta::QueueSettings {
+    felix_meta::QueueSettings {
+        group: "workers".into(),
+        keep_ms,
+        removes_finished: true,
+    }
+}
+
+fn make_queue(keep_ms: u64) -> Command {
+    let patch = StreamPatch {
+        queue: Some(queue(keep_ms)),
+        ..StreamPatch::default()
+    };
+    Command::UpdateStream(n("t"), n("ns"), n("s"), patch)
 }
 
 fn cache(name: &str) -> CacheSpec {

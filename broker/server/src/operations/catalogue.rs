@@ -150,6 +150,7 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
             max_age_ms: Some(local_seconds.saturating_mul(1000)),
         }),
         may_have_history: record.may_have_history,
+        queue: record.queue.clone(),
         kind,
     }
 }

@@ -40,6 +40,8 @@ macro_rules! families {
                 Ask::ParticipantControl(_)
                 | Ask::GroupShare(_)
                 | Ask::ParticipantSchedule(_)
+                | Ask::QueueHolds(_)
+                | Ask::QueueReaders(_)
                 | Ask::TransactionExpire(_)
                 | Ask::TransactionKnown(_) => {
                     Err(Failure::new(Code::Forbidden, "only brokers may make this call"))
@@ -54,7 +56,8 @@ families! {
         GroupRelease, GroupFail, GroupSettingsGet, GroupSettingsSet, GroupPolicyGet, GroupPolicySet, GroupDeadLetters,
         GroupRedrive, GroupDiscard, GroupSeek, GroupSeekPlan, GroupDescribe, GroupDelete, GroupList, GroupPauseGet,
         GroupPauseSet, JobList, JobGet, JobRetry, JobCancel, JobFinish, JobCount, RecurringAdd, RecurringList,
-        ScheduleAdd, ScheduleCancel, ScheduleList, ScheduleOwnerList, ScheduleGet, ScheduleRun;
+        ScheduleAdd, ScheduleCancel, ScheduleList, ScheduleOwnerList, ScheduleGet, ScheduleRun, QueueAdd, QueueGet,
+        QueueCancel, QueueFinish, QueueProgress, QueueList, QueueAdopt;
     Caches(CacheCall) {
         CacheCall by identity: CacheGet, CacheGetMany, CachePut, CacheDelete, CacheList, CounterAdd, CounterGet,
             CounterDelete, CounterList, TransactionGet;
@@ -70,7 +73,8 @@ families! {
         LookupCall by RawCall::Lookup: RawDescribe, RawOffsets, KafkaListOffsets, RawEpochEnd, RawDeleteRecords,
             HistoryDescribe, HistoryVerify, HistorySkip, HistoryResume, HistoryCheck, HistoryClaim,
             HistoryFaults, HistoryDiagnose;
-        CatalogueCall by RawCall::Catalogue: CatalogueGet, CatalogueList, CatalogueCreate, CatalogueDelete;
+        CatalogueCall by RawCall::Catalogue: CatalogueGet, CatalogueList, CatalogueCreate, CatalogueChange,
+            CatalogueDelete;
     }
     Transactions(TransactionCall) {
         ChangeCall by TransactionCall::Change: TransactionInit, TransactionAdd, TransactionEnd, TransactionCommit,

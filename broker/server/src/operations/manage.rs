@@ -1,4 +1,4 @@
-//! Describes, lists, creates and deletes streams and caches for clients.
+//! Describes, lists, creates, changes and deletes streams and caches for clients.
 //!
 //! Reads come from this broker's copy of the catalogue. Changes go to the control plane with the client's own token,
 //! so the control plane checks the permissions and audits the client.
@@ -12,13 +12,14 @@ use felix_meta::{Consistency, Revision, StreamSpec};
 use felix_model::{Routing, StreamName};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{
-    CATALOGUE_CONFLICT, CatalogueCreate, CatalogueCreated, CatalogueDelete, CatalogueDeleted,
-    CatalogueGet, CatalogueGot, CatalogueList, CatalogueListed,
+    CATALOGUE_CONFLICT, CatalogueChange, CatalogueChanged, CatalogueCreate, CatalogueCreated,
+    CatalogueDelete, CatalogueDeleted, CatalogueGet, CatalogueGot, CatalogueList, CatalogueListed,
 };
 use felix_wire::publish::Names;
 use serde_json::{Map, Value, json};
 
 use super::client::Client;
+use super::groups::queues::NOT_FINALIZED;
 use super::permissions::may;
 
 /// The most records in one reply.
@@ -121,6 +122,23 @@ pub(crate) async fn create(
     Ok(CatalogueCreated { is_new })
 }
 
+pub(crate) async fn change(
+    client: &Client,
+    token: &str,
+    names: &Names,
+    request: &CatalogueChange,
+) -> Result<CatalogueChanged, Failure> {
+    let all = Collection::new(client, names, false)?;
+    client.stream_id(names.tenant(), names.namespace(), names.stream())?;
+    let patch = object(&request.patch)?;
+    let route = all.routes().update_stream(names.stream(), &patch);
+    let lookups = &client.shared.names.lookups;
+    let changed = lookups.follower().relay(token, route).await;
+    changed.map_err(|failed| all.refusal(&failed))?;
+    lookups.refresh().await;
+    Ok(CatalogueChanged {})
+}
+
 pub(crate) async fn delete(
     client: &Client,
     token: &str,
@@ -136,7 +154,7 @@ pub(crate) async fn delete(
     let incarnation = all.record().and_then(|it| it.get("incarnation")?.as_u64());
     if incarnation == Some(request.incarnation) {
         let route = all.routes().delete(all.kind(), names.stream());
-        if let Err(failed) = lookups.follower().relay_delete(token, route).await
+        if let Err(failed) = lookups.follower().relay(token, route).await
             && !failed.is_not_found()
         {
             return Err(all.refusal(&failed));
@@ -227,8 +245,7 @@ impl<'a> Collection<'a> {
     /// Completes the client's settings with the defaults that `felixctl` uses.
     fn body(&self, settings: &Bytes) -> Result<Value, Failure> {
         let invalid = |why: String| Failure::new(Code::InvalidRequest, why);
-        let mut body: Map<String, Value> = serde_json::from_slice(settings)
-            .map_err(|error| invalid(format!("the settings are not a JSON object: {error}")))?;
+        let mut body = object(settings)?;
         let name = self.names.stream();
         body.insert(self.kind().to_owned(), name.into());
         // These defaults change as brokers join, which must not make a repeated create conflict.
@@ -296,10 +313,20 @@ impl<'a> Collection<'a> {
             (409, _) if code == "quota_exceeded" => {
                 Failure::new(Code::LimitExceeded, about).with_reason("quota_exceeded")
             }
+            (409, _) if code == "feature_not_enabled" => {
+                Failure::new(Code::InvalidRequest, about).with_reason(NOT_FINALIZED)
+            }
             (409, _) => Failure::new(Code::InvalidRequest, about).with_reason(CATALOGUE_CONFLICT),
             _ => Failure::new(Code::InvalidRequest, about),
         }
     }
+}
+
+fn object(settings: &[u8]) -> Result<Map<String, Value>, Failure> {
+    serde_json::from_slice(settings).map_err(|error| {
+        let message = format!("the settings are not a JSON object: {error}");
+        Failure::new(Code::InvalidRequest, message)
+    })
 }
 
 fn control_plane_away(why: &str) -> Failure {

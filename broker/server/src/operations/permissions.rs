@@ -1,8 +1,10 @@
 //! Checks what a principal may do to streams, caches and groups.
 
+use std::sync::Arc;
+
 use felix_auth::{Action, Principal, Resource};
 use felix_engine::cache::CacheOp;
-use felix_engine::groups::{GroupName, GroupRequest, JobAction};
+use felix_engine::groups::{GroupName, GroupRequest, JobAction, QueueCall};
 use felix_model::{CacheId, StreamId};
 use felix_wire::error::{Code, Failure};
 
@@ -112,6 +114,25 @@ pub(crate) fn check_group(
             only_reads = true;
             (Action::GroupConsume, None)
         }
+        GroupRequest::Queue(request) => match &request.call {
+            QueueCall::Add { .. }
+            | QueueCall::IsTaken(_)
+            | QueueCall::Get {
+                only_for: Some(_), ..
+            }
+            | QueueCall::Cancel {
+                only_for: Some(_), ..
+            } => {
+                return check_native(principal, Action::StreamPublish, id);
+            }
+            QueueCall::Get { only_for: None, .. } | QueueCall::List { .. } => {
+                only_reads = true;
+                (Action::GroupConsume, Some(&request.group))
+            }
+            QueueCall::Cancel { only_for: None, .. } | QueueCall::Adopt(_) => {
+                (Action::GroupManage, Some(&request.group))
+            }
+        },
         GroupRequest::Retain(_) => (Action::StreamManage, None),
         // Scheduled records are stream data too, so reading them needs the subscribe permission.
         GroupRequest::Schedules { records: true, .. } => {
@@ -160,16 +181,52 @@ pub(crate) fn check_member(
     id: &StreamId,
     group: &GroupName,
 ) -> Result<(), Failure> {
-    let resource = Resource::Group {
+    check_on_group(principal, Action::GroupConsume, id, group)
+}
+
+/// Refuses with `forbidden` unless the principal may do this to the group.
+pub(crate) fn check_on_group(
+    principal: &Principal,
+    action: Action,
+    id: &StreamId,
+    group: &GroupName,
+) -> Result<(), Failure> {
+    if principal.allows(action, &group_resource(id, group)) {
+        Ok(())
+    } else {
+        Err(group_forbidden(action, id, Some(group)))
+    }
+}
+
+/// What a publisher may do to its own jobs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum JobAccess {
+    See,
+    Cancel,
+}
+
+/// The principal's name, if it has this access only to the jobs that it added.
+pub(crate) fn only_for(
+    principal: &Principal,
+    id: &StreamId,
+    group: &GroupName,
+    access: JobAccess,
+) -> Option<Arc<str>> {
+    let resource = group_resource(id, group);
+    let covers_all = match access {
+        JobAccess::See => principal.permissions.allows_seeing_group(&resource),
+        JobAccess::Cancel => principal.allows(Action::GroupManage, &resource),
+    };
+    let is_publisher = || check_native(principal, Action::StreamPublish, id).is_ok();
+    (!covers_all && is_publisher()).then(|| Arc::clone(&principal.subject))
+}
+
+fn group_resource<'a>(id: &'a StreamId, group: &'a GroupName) -> Resource<'a> {
+    Resource::Group {
         tenant: id.tenant.as_str(),
         namespace: id.namespace.as_str(),
         stream: id.stream.as_str(),
         group: group.as_str(),
-    };
-    if principal.allows(Action::GroupConsume, &resource) {
-        Ok(())
-    } else {
-        Err(group_forbidden(Action::GroupConsume, id, Some(group)))
     }
 }
 

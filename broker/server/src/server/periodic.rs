@@ -1,6 +1,7 @@
 //! Runs the tasks that a broker repeats at fixed intervals.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use felix_journal::data_dir;
@@ -11,6 +12,8 @@ use super::{Running, file_times};
 use crate::clock::token_now;
 use crate::limits::EXPIRY_LOOK_INTERVAL;
 use crate::logs::disk::speed;
+use crate::operations::groups::queue_metrics;
+use crate::operations::groups::{pointers, queue_retention};
 use crate::operations::shared::BrokerContext;
 use crate::operations::transactions::{hanging, pinning, start_coordinators};
 
@@ -23,6 +26,9 @@ const STANDBY_INTERVAL: Duration = Duration::from_secs(2);
 /// How often retention is applied.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How often queues are checked for a retention pass that is due.
+const QUEUES_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How often shards with history are checked for records to upload or release, and objects to delete.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -34,6 +40,9 @@ const FILE_TIMES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often compacted streams are checked.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often the jobs of queues are counted for the metrics.
+const QUEUE_METRICS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often cache upkeep and compaction run.
 const CACHES_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,6 +68,11 @@ impl Running {
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.save_all_producers()
         });
+        let shared = Arc::clone(&self.shared);
+        let seconds = Arc::new(AtomicU64::new(0));
+        self.every(QUEUES_INTERVAL, move |_| {
+            queue_retention::apply(&shared, seconds.fetch_add(1, Ordering::Relaxed));
+        });
         let identity = self.data_dir.identity().clone();
         self.every(RETENTION_INTERVAL, move |shared| {
             keep_identity(shared, &identity)
@@ -70,6 +84,7 @@ impl Running {
         self.every(RETENTION_INTERVAL, BrokerContext::watch_single_copies);
         self.every(REPAIR_INTERVAL, BrokerContext::save_single_copies);
         self.every(STANDBY_INTERVAL, update_standbys);
+        self.every(QUEUE_METRICS_INTERVAL, queue_metrics::measure);
         self.every(REPAIR_INTERVAL, |shared| {
             shared.shards.close_left_behind();
             shared.caches.close_left_behind();
@@ -118,6 +133,13 @@ impl Running {
             loop {
                 tokio::time::sleep(PINNING_INTERVAL).await;
                 pinning::check(&shared).await;
+            }
+        });
+        let shared = Arc::clone(&self.shared);
+        self.until_stopped(async move {
+            loop {
+                tokio::time::sleep(REPAIR_INTERVAL).await;
+                pointers::check_all(&shared).await;
             }
         });
         // Not a chore, because a hung disk can take up all the blocking threads.

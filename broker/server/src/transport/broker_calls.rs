@@ -68,6 +68,10 @@ async fn answer(shared: &Arc<BrokerContext>, frame: ExtensionFrame) -> Bytes {
             Reply::TransactionExpire(answer)
         } else if matches!(call.ask, Ask::GroupShare(_)) {
             Reply::GroupShare(answer)
+        } else if matches!(call.ask, Ask::QueueHolds(_)) {
+            Reply::QueueHolds(answer)
+        } else if matches!(call.ask, Ask::QueueReaders(_)) {
+            Reply::QueueReaders(answer)
         } else {
             Reply::ParticipantControl(answer)
         };

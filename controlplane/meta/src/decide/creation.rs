@@ -124,6 +124,9 @@ fn matches_request(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec
     wanted.retention_covers_commits = held.retention_covers_commits;
     wanted.history = spec.history.unwrap_or(held.history);
     wanted.local_retention = spec.local_retention.unwrap_or(held.local_retention);
+    if spec.queue.is_none() {
+        wanted.queue.clone_from(&held.queue);
+    }
     wanted.may_have_history = held.may_have_history;
     wanted.retention_held_until_ms = held.retention_held_until_ms;
     wanted.schedules_paused = held.schedules_paused;

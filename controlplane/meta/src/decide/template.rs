@@ -13,6 +13,9 @@ use crate::template::{TemplateEntry, TemplateRecord};
 impl Catalogue {
     pub(super) fn set_template(&self, template: &TemplateRecord) -> Result<Decision, Refused> {
         check::template(template)?;
+        if template.streams.iter().any(|spec| spec.queue.is_some()) {
+            self.check_queues_enabled()?;
+        }
         let mut template = template.clone();
         if let Some(copies) = self.cluster().copies_to_state() {
             for spec in template.streams.iter_mut().filter(|it| it.durable) {
@@ -99,6 +102,7 @@ impl Catalogue {
         }
         for stream in &streams {
             self.check_history(stream)?;
+            self.check_queue(stream)?;
         }
         if !held.rooms.contains(scope) {
             check_limit(

@@ -84,6 +84,9 @@ macro_rules! stream_settings {
             /// Whether `history` was ever on, so that the store may hold records of this stream.
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
             pub may_have_history: bool,
+            /// The settings of a stream that is a queue.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub queue: Option<QueueSettings>,
             /// Whether a restore is still filling it. Until that ends, brokers treat it as missing.
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
             pub restoring: bool,
@@ -130,6 +133,7 @@ macro_rules! stream_settings {
                     history: spec.history.unwrap_or_default(),
                     local_retention: spec.local_retention.unwrap_or_default(),
                     may_have_history: spec.history.unwrap_or_default(),
+                    queue: spec.queue.clone(),
                     restoring: false,
                     retention_held_until_ms: None,
                     schedules_paused: false,
@@ -188,6 +192,9 @@ macro_rules! stream_settings {
             /// How long uploaded records stay on disk; default six hours.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub local_retention: Option<Retention>,
+            /// Makes the stream a queue.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub queue: Option<QueueSettings>,
             /// Topic settings for Kafka clients to read back.
             #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
             pub kafka_configs: BTreeMap<String, String>,
@@ -211,6 +218,7 @@ macro_rules! stream_settings {
                     $($name: None,)*
                     history: None,
                     local_retention: None,
+                    queue: None,
                     kafka_configs: BTreeMap::new(),
                 }
             }
@@ -253,6 +261,9 @@ macro_rules! stream_settings {
             /// Replaces both limits on how long uploaded records stay on disk.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub local_retention: Option<Retention>,
+            /// Makes the stream a queue, or replaces all of its queue settings.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub queue: Option<QueueSettings>,
             /// Topic settings for Kafka clients to read back. Null removes one.
             #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
             pub kafka_configs: BTreeMap<String, Option<String>>,
@@ -327,6 +338,18 @@ impl StreamRecord {
             dirty_percent: ratio.map(|it| (it * 100.0).round() as u8),
         }
     }
+}
+
+/// What makes a stream a queue. Retention never removes a queue's unfinished jobs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct QueueSettings {
+    /// The group that runs the jobs.
+    pub group: String,
+    /// How long a job is known after its end, in milliseconds.
+    pub keep_ms: u64,
+    /// Whether the records of finished jobs are then removed. If the stream has an age limit, they stay that long.
+    pub removes_finished: bool,
 }
 
 /// The topic settings that brokers read from [`StreamRecord::kafka_configs`], because no stream setting matches them.

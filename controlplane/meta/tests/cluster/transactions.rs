@@ -56,6 +56,28 @@ fn a_stream_remembers_the_first_shard_that_was_added() {
 }
 
 #[test]
+fn no_stream_becomes_a_queue_before_the_upgrade_is_finalized() {
+    let mut world = old_cluster(3);
+    let id = StreamId::new("t", "ns", "jobs").unwrap();
+    let queue = Some(felix_meta::QueueSettings {
+        group: "workers".into(),
+        keep_ms: 1_000,
+        removes_finished: true,
+    });
+    let create = Command::CreateResources {
+        tenant_id: id.tenant,
+        namespace: id.namespace,
+        streams: vec![StreamSpec {
+            queue,
+            ..StreamSpec::new(id.stream)
+        }],
+        caches: vec![],
+    };
+    let not_finalized = felix_meta::ClusterConflict::NotFinalized(SAFE_DEFAULTS);
+    assert_eq!(world.run(&create).err(), Some(not_finalized.into()));
+}
+
+#[test]
 fn a_ledger_from_before_transactions_gets_them_without_finalize() {
     let mut world = old_cluster(3);
     assert_eq!(world.0.cluster().placement(&transactions()), None);

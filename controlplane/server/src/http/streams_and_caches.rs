@@ -152,9 +152,7 @@ impl Call {
     }
 
     pub(super) async fn update(self, kind: Kind, body: &Raw) -> Result<Json<Record>, Refusal> {
-        let caller = self
-            .app
-            .caller_of(&self.credentials, &self.path.tenant_id)?;
+        let caller = self.caller_or_relayed()?;
         self.must_manage(
             &caller,
             kind,
@@ -352,7 +350,7 @@ fn kafka_operation(patch: &StreamPatch) -> Option<Action> {
         history: None,
         local_retention: None,
         kafka_configs: std::collections::BTreeMap::new(),
-        ..*patch
+        ..patch.clone()
     };
     (other_settings == StreamPatch::default()).then_some(Action::KafkaAlterConfigs)
 }

@@ -33,6 +33,18 @@ impl<S: Spec> Registry<S> {
         Ok(role)
     }
 
+    /// Whether this broker has the only copy of a shard, and has never opened it. Opening it would create its files.
+    pub(crate) async fn is_unused(&self, handle: &Handle<S>, shard: ShardIndex) -> bool {
+        let spec = handle.spec();
+        if handle.open_actor(shard).is_some() || self.role(&spec, shard).ok() != Some(Role::Alone) {
+            return false;
+        }
+        let store = Arc::clone(&self.store);
+        let list = move || store.disk.list(&spec.directory(&store.root, shard));
+        let listed = tokio::task::spawn_blocking(list).await;
+        matches!(listed, Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound)
+    }
+
     /// Applies the newest assignment of a shard, in the background.
     pub(crate) fn reconcile(self: &Arc<Self>, handle: &Arc<Handle<S>>, shard: ShardIndex) {
         let cluster = Arc::clone(self.cluster());

@@ -36,6 +36,7 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         retention_held_until: None,
         holds_schedules: false,
         quota_bytes: None,
+        queue: None,
         kind: Kind::Durable {
             sync: SyncMode::OnCommit,
             retention: RetentionPolicy::default(),

@@ -52,7 +52,12 @@ impl Streams {
                 continue;
             };
             let group_log = groups.own_log();
-            let needed = groups.live_bytes().saturating_mul(COMPACT_FACTOR);
+            let mut needed = groups.live_bytes().saturating_mul(COMPACT_FACTOR);
+            if groups.has_queue() {
+                // Most of a queue's records are results that expire, so its live bytes are a large part of the log.
+                let last = groups.lock().compacted_bytes;
+                needed = needed.min(last.saturating_add(last / 2));
+            }
             let from = if group_log.space.is_any_full() {
                 COMPACT_WHEN_FULL_BYTES
             } else {
@@ -63,6 +68,7 @@ impl Streams {
             }
             match compact(&groups, &group_log) {
                 Ok(Sizes { before, after }) => {
+                    groups.lock().compacted_bytes = after;
                     tracing::debug!(stream = %spec.id, shard, before, after, "a group log was compacted");
                 }
                 Err(error) => {

@@ -16,7 +16,7 @@ const PAGE_BYTES: usize = 256 * 1024;
 /// The size of a page of the group log. It is small, because jobs that are due together often lie in short runs.
 const GROUP_PAGE_BYTES: usize = 40 * 1024;
 
-/// A record of the group log is read alone if the next wanted record is further away than this many offsets.
+/// A record is read alone if the next wanted record is further away than this many offsets.
 const NEAR_OFFSETS: u64 = 64;
 
 /// Found records are copied out of their page if they take up less than `1 / COPY_BELOW` of the page.
@@ -134,13 +134,10 @@ pub(super) fn find(
                 LogKind::Data => (data, PAGE_BYTES),
                 LogKind::Group => (group_log, GROUP_PAGE_BYTES),
             };
-            let is_alone = want.place == LogKind::Group
-                && wants
-                    .peek()
-                    .is_none_or(|next| next.at > want.at.plus(NEAR_OFFSETS));
-            if is_alone {
-                // Jobs that are due together may be scattered all over the log, and a page for each would be slow.
-                let result = find_alone(group_log, want.at);
+            let is_far = |next: &RecordToRead| next.at > want.at.plus(NEAR_OFFSETS);
+            if wants.peek().is_none_or(is_far) {
+                // The wanted jobs may be scattered all over the log, and a page for each would be slow.
+                let result = find_alone(log, want);
                 bytes += record(&result).map_or(0, carried_bytes);
                 found.push((want, result));
                 continue;
@@ -159,10 +156,7 @@ pub(super) fn find(
             }
         }
         let record = page.as_ref().and_then(|page| page.record(want.at));
-        let record = match want.place {
-            LogKind::Data => record.cloned(),
-            LogKind::Group => record.and_then(|record| Groups::kept(want.at, record)),
-        };
+        let record = record.and_then(|record| unwrapped(want, record));
         bytes += record.as_ref().map_or(0, carried_bytes);
         found.push((want, record.map_or(RecordRead::Nothing, RecordRead::Record)));
     }
@@ -172,16 +166,24 @@ pub(super) fn find(
     found
 }
 
-fn find_alone(group_log: &LogReader, at: Offset) -> RecordRead {
-    match group_log.record(at) {
+/// The record that the groups want, which the group log holds inside one of its own.
+fn unwrapped(want: RecordToRead, record: &Record) -> Option<Record> {
+    match want.place {
+        LogKind::Data => Some(record.clone()),
+        LogKind::Group => Groups::kept(want.at, record),
+    }
+}
+
+fn find_alone(log: &LogReader, want: RecordToRead) -> RecordRead {
+    match log.record(want.at) {
         Ok(record) => record
-            .and_then(|record| Groups::kept(at, &record))
+            .and_then(|record| unwrapped(want, &record))
             .map_or(RecordRead::Nothing, |record| {
                 RecordRead::Record(record.detached())
             }),
         Err(ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. }) => RecordRead::Nothing,
         Err(error) => {
-            tracing::error!(%error, offset = at.0, "a group's record cannot be read");
+            tracing::error!(%error, offset = want.at.0, "a group's record cannot be read");
             RecordRead::Unreadable
         }
     }

@@ -4,4 +4,5 @@ mod compact;
 mod find;
 pub(crate) mod open;
 pub(crate) mod post;
+mod settings;
 pub(crate) mod shard;

@@ -12,6 +12,7 @@ use felix_journal::{DiskError, LogReader, ReadRefused, SyncMode, data_dir, spare
 use felix_model::codec;
 use felix_model::{BatchHeader, Generation, Offset, Records, ShardIndex};
 
+use super::settings::Settings;
 use super::shard::{GroupsActor, ShardGroups, moment};
 use crate::logs::cluster::Role;
 use crate::logs::log::{self, Log, LogSpec, RecoveryError, Store};
@@ -70,7 +71,7 @@ impl Streams {
         opening.await.map_err(|_| OpenFailed::Interrupted)?
     }
 
-    /// Opens a shard's groups, if it has any. Call this under the shard's opening lock and before
+    /// Opens a shard's groups, if it has any or is a queue's. Call this under the shard's opening lock and before
     /// any append, so that the groups notice records lost in a power cut. If the groups cannot be
     /// opened, an unreplicated shard saves the log's recovered `end` for the next attempt.
     ///
@@ -93,7 +94,7 @@ impl Streams {
             Err(error) => error.kind() != std::io::ErrorKind::NotFound,
         };
         let id = spec.key(shard).log("groups");
-        if !is_there && !store.single_copies.had_records(&id) {
+        if !is_there && spec.queue.is_none() && !store.single_copies.had_records(&id) {
             return Ok(());
         }
         if let Err(error) = self.open_group_log(handle, spec, shard, actor) {
@@ -115,14 +116,14 @@ impl Streams {
         Ok(())
     }
 
-    /// Retries opening the consumer groups of each shard where that failed with a temporary error.
+    /// Opens the groups of each shard where that failed with a temporary error, or whose stream has become a queue.
     pub(crate) fn open_owed_groups(self: &Arc<Self>) {
         for handle in self.handles() {
-            for shard in 0..handle.spec().shards {
-                let shard = ShardIndex(shard);
+            let is_queue = handle.spec().queue.is_some();
+            for shard in handle.indexes() {
                 let owes = |actor: &Arc<StreamActor>| {
                     let stream = actor.lock();
-                    stream.owes_groups && stream.groups.is_none()
+                    (stream.owes_groups || is_queue) && stream.groups.is_none()
                 };
                 if !handle.open_actor(shard).as_ref().is_some_and(owes) {
                     continue;
@@ -195,10 +196,9 @@ impl Streams {
             .first_added_shard
             .is_some_and(|first| shard.0 >= first);
         let post = self.common.share_post.clone();
-        let stream_spec = handle.spec();
-        let quota = self.common.quotas.of(&stream_spec);
+        let settings = Settings::of(handle);
+        let quota = self.common.quotas.of(&settings.spec);
         let streams = Arc::downgrade(self);
-        let stream = Arc::downgrade(handle);
         let handle = Arc::downgrade(handle);
         let data = actor.log().ok_or(OpenFailed::Interrupted)?;
         let opened = store.open(&spec, data.role(), move || {
@@ -219,17 +219,21 @@ impl Streams {
         let range = opened.start..opened.end;
         let mut replay = replay_groups(&group_log.reader(), range, options, replicated)?;
 
+        let cut_path = cut_path(&spec.directory);
+        let cut = read_cut(store, &cut_path)?;
+        if let Some(end) = cut {
+            replay.cut(end);
+        }
         let doubts = replay.in_doubt();
-        if !doubts.is_empty() {
+        if !doubts.is_empty() || replay.unindexed_from().is_some() {
             wait_for_appends(actor)?;
         }
         let (moment, committed) = moment(actor);
         replay.set_stream_committed(committed);
         let appended = look_for(&data, &doubts, committed)?;
-        let cut_path = cut_path(&spec.directory);
-        let cut = read_cut(store, &cut_path)?;
-        if let Some(end) = cut {
-            replay.cut(end);
+        if let Some(from) = replay.unindexed_from() {
+            let unindexed = from.max(moment.start)..committed;
+            data.replay(unindexed, |batch| Ok(replay.stream_batch(batch)?))?;
         }
         let mut core = replay.finish(moment, opened.end, &appended);
         if is_added {
@@ -241,8 +245,7 @@ impl Streams {
         // rewind but keep the stream's new records, and the groups would skip them.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
-        let machine = ShardGroups::new(core, group_log.clone(), actor, post, stream_spec, quota)
-            .held_by(stream);
+        let machine = ShardGroups::new(core, group_log.clone(), actor, post, settings, quota);
         let groups = GroupsActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;
@@ -293,7 +296,10 @@ fn replay_groups(
     log::replay(group_log, range, |batch| {
         let header = BatchHeader::parse(batch)?;
         last = header.generation().zip(Some(header.next_offset()));
-        Ok(replay.batch(batch)?)
+        replay.batch(batch)?;
+        replay.take_earlier().map_or(Ok(()), |earlier| {
+            log::replay(group_log, earlier, |batch| Ok(replay.earlier_batch(batch)?))
+        })
     })?;
     if let Some(((data, history), (generation, next))) = replicated.zip(last) {
         if ends_single_copy(group_log, next)? {
@@ -380,7 +386,8 @@ fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
 /// Waits until the shard has committed every append that it accepted. The previous instance of the
 /// groups may still have an append in flight. Blocks for a few milliseconds unless the disk is
 /// failing.
-fn wait_for_appends(actor: &StreamActor) -> Result<(), String> {
+fn wait_for_appends(actor: &Arc<StreamActor>) -> Result<(), String> {
+    actor.catch_up();
     let deadline = Instant::now() + APPENDS_WAIT;
     // The shard may be delaying some appends, which have no offset yet. It releases them within seconds.
     while actor.lock().shard().next_timeout().is_some() && Instant::now() < deadline {

@@ -6,16 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use felix_engine::groups::{
-    Acks, Description, Effect, FeedEnd, FeedId, GroupReply, GroupRequest, Groups, Input,
-    LiveRecords, Moment, NewSchedule, Retained, ScheduleId, ShareMessage, Ticket, Totals,
+    Acks, Description, Effect, FeedEnd, FeedId, GroupReply, GroupRequest, Groups, Input, JobWrite,
+    LiveRecords, Moment, NewSchedule, Pointer, Retained, ScheduleId, ShareMessage, Ticket, Totals,
 };
+use felix_engine::groups::{EndedAttempt, QueueCounts};
 use felix_engine::transactions::{Gate, OpenTransaction};
-use felix_engine::{AppendRefused, Draft, ReaderEnd, SubscribeRefused};
+use felix_engine::{AppendRefused, Appended, Draft, ReaderEnd, SubscribeRefused};
 use felix_model::Offset;
 use felix_model::transaction::Control;
 
 use super::find::{find, find_in_store, is_absent};
 use super::post::SharePost;
+use super::settings::Settings;
 use crate::clock::{now, steady};
 use crate::logs::driver::timers::Deadlines;
 use crate::logs::driver::{self, Driver, Io, StateMachine};
@@ -23,7 +25,6 @@ use crate::logs::log::{Log, WriteReport};
 use crate::logs::readers::mailbox::ReaderEvent;
 use crate::logs::stream::quota::StreamQuota;
 use crate::logs::stream::shard::{self as stream, StreamActor};
-use crate::logs::stream::{StreamHandle, StreamSpec};
 
 /// How often to check again while a full disk or an operator holds back scheduled records that are due.
 const FULL_RECHECK_MS: u64 = 1_000;
@@ -33,6 +34,14 @@ pub(crate) type GroupsActor = Driver<ShardGroups>;
 
 /// A callback for the answer. It may run on any thread and must not block.
 pub(crate) type Reply = Box<dyn FnOnce(GroupReply) + Send>;
+
+/// What a transaction's `Begin` reserves. A marker has none of it.
+#[derive(Default)]
+pub(crate) struct GroupWrites {
+    pub(crate) acks: Acks,
+    pub(crate) schedules: Vec<NewSchedule>,
+    pub(crate) jobs: Vec<JobWrite>,
+}
 
 pub(crate) struct ShardGroups {
     core: Groups,
@@ -44,13 +53,10 @@ pub(crate) struct ShardGroups {
     effects: Vec<Effect>,
     waiting: HashMap<Ticket, Reply>,
     due: Deadlines,
-    /// The stream, for as long as it holds its schedules.
-    held_by: Option<Weak<StreamHandle>>,
-    /// The stream, until the cluster's upgrade is finalized.
-    unfinalized: Option<Weak<StreamHandle>>,
+    settings: Settings,
     post: SharePost,
-    /// The stream that messages to other shards name.
-    spec: Arc<StreamSpec>,
+    /// The group log's size after its last compaction, or when it was opened.
+    pub(super) compacted_bytes: u64,
     quota: Option<Box<dyn StreamQuota>>,
 }
 
@@ -87,8 +93,8 @@ impl StateMachine for ShardGroups {
             return;
         }
         let (moment, committed) = moment(&stream);
-        let is_held = self.follow_hold();
-        self.follow_finalize();
+        self.settings.apply(&mut self.core);
+        let is_held = self.settings.holds_schedules;
         let space = &self.group_log.space;
         self.core.set_stream_committed(committed);
         let is_full = !space.has_room(0);
@@ -108,7 +114,7 @@ impl StateMachine for ShardGroups {
             self.perform(effect, &stream, io);
         }
         self.effects = effects;
-        self.post.collect(&mut self.core, &self.spec);
+        self.post.collect(&mut self.core, &self.settings.spec);
         let earliest = (is_full || is_held).then(|| moment.wall.plus(FULL_RECHECK_MS));
         let schedule = self.core.next_schedule();
         self.due = Deadlines {
@@ -153,11 +159,12 @@ impl ShardGroups {
         group_log: Log,
         stream: &Arc<StreamActor>,
         post: SharePost,
-        spec: Arc<StreamSpec>,
+        settings: Settings,
         quota: Option<Box<dyn StreamQuota>>,
     ) -> Self {
         Self {
             core,
+            compacted_bytes: group_log.reader().bytes(),
             group_log,
             stream: Arc::downgrade(stream),
             // This initial timeout makes the machine carry out the effects that recovery produced.
@@ -165,10 +172,8 @@ impl ShardGroups {
             effects: Vec::new(),
             waiting: HashMap::new(),
             due: Deadlines::default(),
-            held_by: None,
-            unfinalized: None,
+            settings,
             post,
-            spec,
             quota,
         }
     }
@@ -189,33 +194,6 @@ impl ShardGroups {
             return true;
         };
         quota.charge_run(run.owner.as_deref(), run.payload_bytes)
-    }
-
-    /// Appends no scheduled record, and keeps no backlog, until the stream's settings allow it.
-    pub(super) fn held_by(mut self, stream: Weak<StreamHandle>) -> Self {
-        self.unfinalized = Some(Weak::clone(&stream));
-        self.held_by = Some(stream);
-        self
-    }
-
-    fn follow_finalize(&mut self) {
-        let is_finalized = |stream: &mut Weak<StreamHandle>| {
-            stream.upgrade().is_some_and(|it| it.spec().is_finalized)
-        };
-        if self.unfinalized.take_if(is_finalized).is_some() {
-            self.core.allow_backlogs();
-        }
-    }
-
-    /// Tells the core whether the stream still holds its schedules, and returns that.
-    fn follow_hold(&mut self) -> bool {
-        self.held_by.take_if(|stream| {
-            stream
-                .upgrade()
-                .is_some_and(|it| !it.spec().holds_schedules)
-        });
-        self.core.hold_schedules(self.held_by.is_some());
-        self.held_by.is_some()
     }
 
     fn perform(&mut self, effect: Effect, stream: &Arc<StreamActor>, io: &mut Io<Self>) {
@@ -263,11 +241,12 @@ impl ShardGroups {
             // The run is skipped. A refusal would hold back the shard's other schedules.
             Effect::Append { id, .. } if self.is_suspended(&id) => {
                 tracing::warn!(
-                    stream = %self.spec.id,
+                    stream = %self.settings.spec.id,
                     schedule = %String::from_utf8_lossy(id.as_bytes()),
                     "skipping a run of a suspended schedule, because its owner may no longer publish"
                 );
-                let outcome = Ok(());
+                // The core keeps no offset for a run of a recurring schedule.
+                let outcome = Ok(Offset::ZERO);
                 io.spawn_blocking(move |driver| {
                     driver.request((Input::Appended { id, outcome }, None))
                 });
@@ -281,9 +260,9 @@ impl ShardGroups {
             }
             Effect::Append { id, batch } => match Draft::from_log(batch) {
                 Ok(batch) => {
-                    let link = io.link(move |outcome: Result<_, _>| {
+                    let link = io.link(move |outcome| {
                         let id = id.clone();
-                        let outcome = outcome.map(drop);
+                        let outcome = first_offset(outcome);
                         Some((Input::Appended { id, outcome }, None))
                     });
                     io.send_to(stream, stream::Request::append(batch, link));
@@ -291,9 +270,24 @@ impl ShardGroups {
                 // This should not happen, because the core has just built the batch.
                 Err(error) => tracing::error!(%error, "a scheduled record cannot be appended"),
             },
+            Effect::AppendJobs { append, batch } => match Draft::from_log(batch) {
+                Ok(batch) => {
+                    let link = io.link(move |outcome| {
+                        let outcome = first_offset(outcome);
+                        Some((Input::JobsAppended { append, outcome }, None))
+                    });
+                    io.send_to(stream, stream::Request::append(batch, link));
+                }
+                Err(error) => tracing::error!(%error, "a batch of jobs cannot be appended"),
+            },
             Effect::Closed => {}
         }
     }
+}
+
+/// The groups wait for their appends to commit, so a successful one always has an offset.
+fn first_offset(outcome: Result<Appended, AppendRefused>) -> Result<Offset, AppendRefused> {
+    outcome?.base().ok_or(AppendRefused::OutcomeUnknown)
 }
 
 fn feed_input(feed: FeedId, event: ReaderEvent) -> Option<Input> {
@@ -325,18 +319,13 @@ impl GroupsActor {
     }
 
     /// Carries out a transaction's `Begin` or marker. `reply` may be called before this returns.
-    pub(crate) fn control(
-        self: &Arc<Self>,
-        control: Control,
-        acks: Acks,
-        schedules: Vec<NewSchedule>,
-        reply: Reply,
-    ) {
+    pub(crate) fn control(self: &Arc<Self>, control: Control, writes: GroupWrites, reply: Reply) {
         let input = Input::Control {
             ticket: next_ticket(),
             control,
-            acks,
-            schedules,
+            acks: writes.acks,
+            schedules: writes.schedules,
+            jobs: writes.jobs,
         };
         self.request((input, Some(reply)));
     }
@@ -383,6 +372,12 @@ impl GroupsActor {
         self.lock().core.totals()
     }
 
+    /// The queue's jobs, and the attempts that have ended since the last call. `None` if the shard has no queue.
+    pub(crate) fn measure_queue(&self) -> Option<(QueueCounts, Vec<EndedAttempt>)> {
+        let core = &mut self.lock().core;
+        Some((core.queue_counts()?, core.take_ended_attempts()))
+    }
+
     /// Calls `look` with the group log's retention state.
     pub(crate) fn retained<T>(&self, look: impl FnOnce(&Retained) -> T) -> T {
         look(self.lock().core.retained())
@@ -391,6 +386,34 @@ impl GroupsActor {
     /// Describes every group.
     pub(crate) fn descriptions(&self) -> Vec<Description> {
         self.lock().core.descriptions().collect()
+    }
+
+    /// Applies the stream's current settings, which otherwise wait for the next input.
+    pub(crate) fn follow_settings(self: &Arc<Self>) {
+        self.request_now(Input::Timeout);
+    }
+
+    /// Whether the shard keeps track of jobs.
+    pub(crate) fn has_queue(&self) -> bool {
+        self.lock().core.has_queue()
+    }
+
+    /// The offset below which none of these groups needs the stream's records.
+    pub(crate) fn removable_below(&self) -> Offset {
+        self.lock().core.removable_below()
+    }
+
+    /// The oldest pointers that may no longer be needed.
+    pub(crate) fn pointers_to_check(&self) -> Vec<Pointer> {
+        self.lock().core.pointers_to_check()
+    }
+
+    pub(crate) fn pointers_checked(self: &Arc<Self>, needed: Vec<Pointer>, unneeded: Vec<Pointer>) {
+        self.request_now(Input::PointersChecked { needed, unneeded });
+    }
+
+    pub(crate) fn holds_job(&self, id: &ScheduleId) -> bool {
+        self.lock().core.holds_job(id)
     }
 
     /// An estimate of the group log's live bytes.

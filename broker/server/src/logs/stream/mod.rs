@@ -46,7 +46,7 @@ pub(crate) struct StreamSpec {
     pub(crate) may_have_history: bool,
     pub(crate) compaction: felix_meta::CompactionSettings,
     /// Whether every replica understands what this release adds: a compaction that leaves stubs for native producers,
-    /// and a group's backlog.
+    /// a group's backlog, and a queue's jobs.
     pub(crate) is_finalized: bool,
     /// Until this time, no record is removed for its age.
     pub(crate) retention_held_until: Option<TimeMs>,
@@ -54,6 +54,7 @@ pub(crate) struct StreamSpec {
     pub(crate) holds_schedules: bool,
     /// The quota on the bytes of one shard. The size limit in `kind` is no larger.
     pub(crate) quota_bytes: Option<u64>,
+    pub(crate) queue: Option<felix_meta::QueueSettings>,
     pub(crate) kind: Kind,
 }
 

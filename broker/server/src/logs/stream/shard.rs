@@ -111,6 +111,8 @@ pub(crate) struct Stream {
     pub(in crate::logs) owes_groups: bool,
     /// Whether the broker has logged that this shard's commits suspend retention.
     pub(super) has_warned_of_commits: bool,
+    /// The bytes on disk that a queue's last retention pass was free to remove, but left there.
+    pub(super) removable_bytes: Option<u64>,
     /// The transactions whose control records a later compaction pass will drop. `None` before the first pass.
     pub(super) emptied: Option<EmptyTransactions>,
     /// The files that hold older aborted transactions. `None` for an in-memory shard.
@@ -258,6 +260,7 @@ impl Stream {
             groups: None,
             owes_groups: false,
             has_warned_of_commits: false,
+            removable_bytes: None,
             emptied: None,
             abort_files: None,
             remote: None,

@@ -21,6 +21,7 @@ use felix_model::routing::TRANSACTION_SHARDS;
 use felix_model::transaction::{Outcome, Stamp};
 use felix_model::{Generation, Offset, Records, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure, Retry};
+use felix_wire::extension::requests::JobWrite;
 use felix_wire::extension::transactions::{CacheWrite, ClaimsOf, ScheduleWrite};
 use slab::Slab;
 
@@ -55,7 +56,8 @@ pub(crate) struct Writes {
     pub(crate) caches: Vec<CacheWrite>,
     pub(crate) claims: Vec<ClaimsOf>,
     pub(crate) schedules: Vec<ScheduleWrite>,
-    /// The principal that adds the schedules.
+    pub(crate) jobs: Vec<JobWrite>,
+    /// The principal that adds the schedules and writes the jobs.
     pub(crate) owner: Option<Arc<str>>,
 }
 

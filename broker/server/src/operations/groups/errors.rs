@@ -14,14 +14,26 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
         GroupRefused::BadPolicy(_) => invalid(message).with_reason("bad_retry_policy"),
         GroupRefused::BadSettings(_) => invalid(message).with_reason("bad_group_settings"),
         GroupRefused::NeverRuns => invalid(message).with_reason("bad_recurrence"),
-        GroupRefused::NotOwner => Failure::new(Code::Forbidden, message).with_reason("not_owner"),
+        GroupRefused::NotOwner | GroupRefused::NotJobOwner => {
+            Failure::new(Code::Forbidden, message).with_reason("not_owner")
+        }
+        GroupRefused::StaleAdd => invalid(message).with_reason("stale_add"),
+        GroupRefused::QueueGroup => invalid(message).with_reason("queue_group"),
+        GroupRefused::QueueFull { .. } => {
+            Failure::new(Code::LimitExceeded, message).with_reason("queue_jobs")
+        }
+        GroupRefused::TooManyWaits { .. } => Failure::new(Code::Overloaded, message)
+            .with_reason("waits")
+            .with_retry_after_ms(1_000),
         GroupRefused::RunInProgress => Failure::new(Code::Overloaded, message)
             .with_reason("being_appended")
             .with_retry_after_ms(20),
         GroupRefused::Reserved => Failure::new(Code::Overloaded, message)
             .with_reason("reserved")
             .with_retry_after_ms(250),
-        GroupRefused::TooMany { .. } => invalid(message).with_reason("too_many"),
+        GroupRefused::TooMany { .. } | GroupRefused::JobsTooLarge => {
+            invalid(message).with_reason("too_many")
+        }
         GroupRefused::BeingAppended => invalid(message).with_reason("being_appended"),
         GroupRefused::TooManyCancelled { .. } => {
             Failure::new(Code::LimitExceeded, message).with_reason("cancelled_jobs")

@@ -3,11 +3,16 @@
 pub(crate) mod calls;
 mod cancel;
 pub(crate) mod coordinators;
+mod costs;
 pub(crate) mod errors;
 mod in_use;
 pub(crate) mod limits;
 pub(crate) mod members;
+pub(crate) mod pointers;
 pub(super) mod polls;
+pub(crate) mod queue_metrics;
+pub(crate) mod queue_retention;
+pub(crate) mod queues;
 pub(crate) mod schedule;
 mod suspended;
 
@@ -15,19 +20,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use felix_auth::Principal;
-use felix_engine::groups::{GroupName, GroupReply, GroupRequest, Holder};
-use felix_engine::{AppendRefused, CloseReason};
+use felix_engine::CloseReason;
+use felix_engine::groups::{GroupName, GroupReply, GroupRequest, Holder, QueueCall, Verb};
 use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Reply, ScheduleCancel};
 use serde::Serialize;
 
+use self::costs::Stored;
+use self::queues::Needs;
 use super::client::Client;
 use super::forward::{Leader, unreadable};
 use super::permissions::check_group;
+use super::publish::{Ack, reserve};
 use super::shared::BrokerContext;
 use super::submit::{Request, Target, submit};
-use crate::errors::{append_failure, closed};
+use crate::errors::closed;
 use crate::logs::registry::OpenShard;
 use crate::logs::registry::handle::Admission;
 use crate::logs::registry::open_failed::OpenFailed;
@@ -43,6 +51,7 @@ impl<F: FnOnce(Result<GroupReply, Failure>) + Send + 'static> OnGroupReply for F
 pub(crate) struct Admitted {
     shard: ShardIndex,
     request: GroupRequest,
+    stored: Option<Stored>,
     /// Whether the request may be forwarded to another broker. Only a request to cancel a schedule
     /// can be forwarded.
     may_forward: bool,
@@ -50,7 +59,7 @@ pub(crate) struct Admitted {
     is_forced: bool,
 }
 
-/// Checks a request's permission and shard number. If the request schedules a record, charges it to the quotas.
+/// Checks a request's permission and shard number. If the request stores data, charges that to the quotas.
 pub(crate) fn admit(
     client: &Client,
     handle: &StreamHandle,
@@ -59,24 +68,40 @@ pub(crate) fn admit(
 ) -> Result<Admitted, Failure> {
     let spec = handle.spec();
     check_group(&client.principal, &spec.id, &request)?;
-    if let Some(bytes) = scheduled_bytes(&request) {
-        client.charge(&spec, bytes as u64, 1, None)?;
-    }
+    let stored = Stored::by(&request);
+    stored.map_or(Ok(()), |stored| stored.charge(client, &spec))?;
     let shard = handle.index(shard)?;
     check_durable(&spec)?;
     Ok(Admitted {
         shard,
         request,
+        stored,
         may_forward: false,
         is_forced: false,
     })
 }
 
-fn scheduled_bytes(request: &GroupRequest) -> Option<usize> {
-    let (GroupRequest::Schedule { batch, .. } | GroupRequest::Recur { batch, .. }) = request else {
+/// How far an upgrade must have come, if the request is one of a queue.
+fn upgrade_needed(request: &GroupRequest) -> Option<Needs> {
+    if let GroupRequest::Queue(request) = request {
+        let adopts = matches!(request.call, QueueCall::Adopt(_));
+        return Some(if adopts {
+            Needs::Finalize
+        } else {
+            Needs::Adoption
+        });
+    }
+    let GroupRequest::Settle(settle) = request else {
         return None;
     };
-    Some(batch.len())
+    matches!(settle.verb, Verb::Complete { .. } | Verb::Progress(_)).then_some(Needs::Finalize)
+}
+
+fn may_wait(request: &GroupRequest) -> bool {
+    if let GroupRequest::Queue(request) = request {
+        return matches!(request.call, QueueCall::Get { wait_ms: 1.., .. });
+    }
+    matches!(request, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0)
 }
 
 impl Admitted {
@@ -87,6 +112,11 @@ impl Admitted {
         handle: &Arc<StreamHandle>,
         done: impl OnGroupReply,
     ) {
+        if let Some(needs) = upgrade_needed(&self.request)
+            && let Err(failure) = queues::check_upgraded(&client.shared, handle, needs).await
+        {
+            return done(Err(failure));
+        }
         if let GroupRequest::Delete { group } = &self.request {
             let spec = handle.spec();
             let checked = Box::pin(in_use::check(client, &spec, group, self.is_forced));
@@ -124,10 +154,11 @@ impl<D: OnGroupReply> Request for Call<D> {
     type Spec = StreamSpec;
 
     fn bytes(&self) -> usize {
+        let stored = self.admitted.stored.map_or(0, |it| it.bytes as usize);
         if let GroupRequest::Settle(settle) = &self.admitted.request {
-            return size_of_val(settle.items.as_slice());
+            return stored + size_of_val(settle.items.as_slice());
         }
-        scheduled_bytes(&self.admitted.request).unwrap_or_default()
+        stored
     }
 
     fn may_forward(&self) -> bool {
@@ -160,16 +191,28 @@ impl<D: OnGroupReply> Request for Call<D> {
 
     async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
         let Self {
-            admitted: Admitted { request, .. },
+            admitted: Admitted {
+                request, stored, ..
+            },
             done,
         } = self;
         let Some(groups) = actor.groups() else {
             return done(Err(closed(CloseReason::Reopening)));
         };
-        if scheduled_bytes(&request)
-            .is_some_and(|bytes| groups.own_log().space.refuses(bytes as u64))
+        let shared = &to.client.shared;
+        if let Some(stored) = stored
+            && let Err(failure) = stored.check_room(&to.handle.spec(), actor, &groups)
         {
-            return done(Err(append_failure(AppendRefused::StorageFull)));
+            return done(Err(failure));
+        }
+        // Jobs share the budget of the publishes in flight, and count as published.
+        let mut published = None;
+        if let Some(jobs) = stored.filter(|it| it.kind == costs::Kind::Jobs) {
+            let tenant = &to.client.principal.tenant;
+            match reserve(shared, tenant, jobs.bytes, 1, Ack::Committed).await {
+                Ok(grant) => published = Some((jobs, grant, Arc::clone(&shared.metrics))),
+                Err(failure) => return done(Err(failure)),
+            }
         }
         let request = schedule::limit_to_own(&to.client.principal, to.handle, request);
         let leadership = groups.leadership();
@@ -177,10 +220,13 @@ impl<D: OnGroupReply> Request for Call<D> {
             if let GroupReply::Refused(why) = answer {
                 return done(Err(leadership.explain(errors::refused(why))));
             }
+            if let Some((jobs, _grant, metrics)) = published {
+                metrics.published_messages.increment(jobs.records);
+                metrics.published_bytes.increment(jobs.bytes);
+            }
             done(Ok(answer));
         });
-        if matches!(&request, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0)
-        {
+        if may_wait(&request) {
             to.client.polls.ask(groups, request, reply);
         } else {
             groups.ask(request, reply);

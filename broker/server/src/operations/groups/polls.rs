@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 
 use crate::logs::groups::shard::{GroupsActor, Reply};
 
-/// When the list of polls reaches this length, the answered ones are removed.
-const KEPT_MAX: usize = 16;
+/// Answered polls are not removed from a list that is shorter than this.
+const SWEEP_FROM: usize = 16;
 
 /// The polls of one client stream.
 #[derive(Default)]
@@ -26,6 +26,8 @@ struct WaitingPoll {
 struct PollState {
     /// Each poll, with a flag that is set once it is answered.
     polls: Vec<WaitingPoll>,
+    /// How many polls still waited when the answered ones were last removed. The next sweep comes at twice as many.
+    swept_to: usize,
     has_ended: bool,
 }
 
@@ -49,10 +51,11 @@ impl Polls {
             drop(state);
             return groups.forget(ticket);
         }
-        if state.polls.len() >= KEPT_MAX {
+        if state.polls.len() >= SWEEP_FROM.max(2 * state.swept_to) {
             state
                 .polls
                 .retain(|poll| !poll.is_answered.load(Ordering::Acquire));
+            state.swept_to = state.polls.len();
         }
         state.polls.push(WaitingPoll {
             groups,

@@ -22,6 +22,10 @@ pub(crate) fn schedule_id(id: &Text) -> Result<ScheduleId, Failure> {
     })
 }
 
+pub(super) fn id_text(id: &ScheduleId) -> Text {
+    String::from_utf8_lossy(id.as_bytes()).into_owned().into()
+}
+
 /// Limits a request to the principal's own schedules, unless the principal may manage the stream's groups.
 pub(super) fn limit_to_own(
     principal: &Principal,

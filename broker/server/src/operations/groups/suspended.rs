@@ -61,6 +61,7 @@ async fn ask(to: Target<'_, StreamSpec>, request: GroupRequest) -> Result<GroupR
     let admitted = Admitted {
         shard: to.shard,
         request,
+        stored: None,
         may_forward: false,
         is_forced: false,
     };

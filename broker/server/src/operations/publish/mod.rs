@@ -10,6 +10,7 @@ use felix_engine::{AppendRefused, Appended, CloseReason, Draft, Produced};
 use felix_model::{Offset, Routing, ShardIndex, TenantId};
 use felix_wire::ack::Owner;
 use felix_wire::error::{Code, Failure};
+use felix_wire::extension::raw::RawError;
 use felix_wire::message::PublishWidth;
 
 pub(crate) use self::joined::{GatheredPublishes, Respond};
@@ -219,6 +220,11 @@ impl Body {
     ) -> Result<Prepared, Failure> {
         let shared = &to.client.shared;
         let spec = to.handle.spec();
+        actor.check_queue_size(&spec).map_err(|full| match self {
+            // Otherwise the producer would be told that its batch is too large, and would split it.
+            Self::Kafka(_) => full.with_reason(RawError::PolicyViolation.word()),
+            Self::Native(..) | Self::Joined(..) => full,
+        })?;
         let bytes = self.size().bytes;
         let requests = self.requests();
         let mut expected = None;

@@ -42,13 +42,7 @@ pub(crate) struct Size {
 
 pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Failure> {
     let limit = spec.max_record_bytes as usize;
-    let too_large = |size: usize| {
-        Failure::new(
-            Code::LimitExceeded,
-            format!("a payload of {size} bytes is over the stream's limit of {limit}"),
-        )
-        .with_reason("record_bytes")
-    };
+    let too_large = |size| over_record_limit("a payload", size, spec);
     match content {
         Content::Payloads(payloads) => {
             if payloads.count == 0 {
@@ -87,6 +81,13 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
             })
         }
     }
+}
+
+/// The error for a value that is larger than the stream's `max_record_bytes`.
+pub(crate) fn over_record_limit(what: &str, size: usize, spec: &StreamSpec) -> Failure {
+    let limit = spec.max_record_bytes;
+    let message = format!("{what} of {size} bytes is over the stream's limit of {limit}");
+    Failure::new(Code::LimitExceeded, message).with_reason("record_bytes")
 }
 
 /// The size of each record in a verified batch, as counted against the stream's limit. The first

@@ -68,9 +68,11 @@ impl<D: FnOnce(Result<ThrottledReply, Failure>) + Send + 'static> Request for Su
 
     /// An estimate. The writes keep their whole frame in memory, but the frame's size is not known here.
     fn bytes(&self) -> usize {
-        match self.admitted.writes.is_empty() {
+        let writes = &self.admitted.writes;
+        let jobs = writes.values().flat_map(|it| &it.jobs);
+        match writes.is_empty() {
             true => 64 * 1024,
-            false => WRITES_BYTES_MAX,
+            false => WRITES_BYTES_MAX + jobs.map(|it| it.job.value.len()).sum::<usize>(),
         }
     }
 

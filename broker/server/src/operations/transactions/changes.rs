@@ -11,7 +11,7 @@ use felix_model::transaction::{Outcome, PARTICIPANTS_MAX, ProducerEpoch, Stamp, 
 use felix_model::{Incarnation, ProducerId, ShardIndex, for_people};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{RawError, ShardsOf};
-use felix_wire::extension::requests::{List, Reply, Text};
+use felix_wire::extension::requests::{JobWrite, List, Reply, Text};
 use felix_wire::extension::transactions::{
     TransactionAbort, TransactionAdd, TransactionAnswer, TransactionCommit, TransactionEnd,
     TransactionError, TransactionInit,
@@ -25,7 +25,7 @@ use crate::operations::client::{Client, StreamName};
 use crate::operations::kafka;
 use crate::operations::publish::records::producer_id;
 use crate::operations::transactions::calls::{Admitted, ThrottledReply};
-use crate::operations::transactions::{allow, caches, claims, error_of, failure, schedules};
+use crate::operations::transactions::{allow, caches, claims, error_of, failure, jobs, schedules};
 
 pub(super) async fn init(client: &Arc<Client>, request: &TransactionInit, caller: impl Caller) {
     let limit_ms = client.shared.config.transaction_timeout_max_ms;
@@ -173,6 +173,7 @@ pub(super) async fn end(client: &Arc<Client>, request: TransactionEnd, caller: i
         caches: request.caches,
         claims: request.claims,
         schedules: List::default(),
+        jobs: None,
     };
     let admitted = admit_end(client, &request, outcome).await;
     send(client, admitted, caller, Reply::TransactionEnd).await;
@@ -198,9 +199,18 @@ async fn admit_end(
                 "the transaction has {bytes} bytes of cache writes, acknowledgements or schedules, but the limit is {WRITES_BYTES_MAX}; split it"
             )));
         }
+        let job_writes = request.jobs.clone().unwrap_or_default();
+        if job_writes.bytes_len() > JobWrite::BYTES_MAX {
+            return Err(over_limit(format!(
+                "the transaction has {} bytes of jobs and results, but the limit is {}; split it",
+                job_writes.bytes_len(),
+                JobWrite::BYTES_MAX
+            )));
+        }
         caches::admit(client, &request.caches, &mut writes).await?;
         claims::admit(client, &request.claims, &mut writes).await?;
         schedules::admit(client, &request.schedules, &mut writes).await?;
+        Box::pin(jobs::admit(client, &job_writes, &mut writes)).await?;
     }
     let call = Call::End {
         producer: producer(request.producer, request.epoch),

@@ -4,23 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use felix_engine::CloseReason;
-use felix_engine::groups::{
-    Acks, ControlRefused, GroupReply, GroupRequest, Item, NewSchedule, Settle, Verb,
-};
+use felix_engine::groups::{ControlRefused, GroupReply, GroupRequest, Item, Settle, Verb};
 use felix_engine::transactions::{Participant, ParticipantKind};
 use felix_model::transaction::Control;
 use felix_model::{Offset, ShardIndex};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::List;
 use felix_wire::extension::transactions::{
-    ClaimsOf, ParticipantAnswer, ParticipantControl, ScheduleWrite,
+    ClaimsOf, ParticipantAnswer, ParticipantControl, ParticipantSchedule,
 };
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
 use super::participant::{self, NotDone, done, rejected};
-use super::{meant_incarnation, schedules};
+use super::{jobs, meant_incarnation, schedules};
 use crate::errors::{append_failure, closed};
+use crate::logs::groups::shard::GroupWrites;
 use crate::logs::stream::StreamHandle;
 use crate::logs::transactions::Writes;
 use crate::operations::client::Client;
@@ -80,29 +79,39 @@ pub(super) async fn control(
     names: &Names,
     request: &ParticipantControl,
     control: Control,
-    scheduled: &List<ScheduleWrite>,
-    owner: Option<&str>,
+    additions: Option<&ParticipantSchedule>,
 ) -> Result<Option<ParticipantAnswer>, NotDone> {
-    let Some(handle) = participant::stream(shared, names, request).await else {
+    let Some(handle) = participant::stream(shared, names, request.incarnation).await else {
         return Ok(None);
     };
-    let mut acks = Acks::new();
+    let mut writes = GroupWrites::default();
     for shard_claims in request.claims.iter() {
         let items = shard_claims.claims.iter().map(|claim| Item {
             offset: Offset(claim.offset),
             attempts: claim.attempts,
         });
-        acks.entry(groups::name(shard_claims.group.as_str())?)
+        writes
+            .acks
+            .entry(groups::name(shard_claims.group.as_str())?)
             .or_default()
             .extend(items);
     }
     let shard = handle.index(request.shard)?;
-    let spec = handle.spec();
-    let scheduled = scheduled
-        .iter()
-        .map(|it| schedules::decode(&spec, owner, &it));
-    let scheduled = scheduled.collect::<Result<_, _>>()?;
-    send(shared, &handle, shard, control, acks, scheduled)
+    if let Some(additions) = additions {
+        let spec = handle.spec();
+        let owner = additions.owner.as_ref().map(|owner| owner.as_str());
+        let scheduled = additions.schedules.iter();
+        let scheduled = scheduled.map(|it| schedules::decode(&spec, owner, &it));
+        writes.schedules = scheduled.collect::<Result<_, _>>()?;
+        if let Some(sent) = &additions.jobs {
+            let owner = owner.unwrap_or_default().into();
+            match Box::pin(jobs::prepare(shared, &handle, shard, &owner, sent)).await? {
+                Ok(jobs) => writes.jobs = jobs,
+                Err(why) => return Ok(Some(rejected(why))),
+            }
+        }
+    }
+    send(shared, &handle, shard, control, writes)
         .await
         .map(Some)
 }
@@ -113,20 +122,14 @@ pub(super) async fn send(
     handle: &Arc<StreamHandle>,
     shard: ShardIndex,
     control: Control,
-    acks: Acks,
-    scheduled: Vec<NewSchedule>,
+    writes: GroupWrites,
 ) -> Result<ParticipantAnswer, NotDone> {
     let groups = shared.shards.open_groups(handle, shard).await?;
     // Holding the admission makes a planned change of leader wait for this write. If the groups closed before the
     // admission was granted, they refuse the request.
     let admission = shared.shards.admit(handle, shard).await?;
     let (sender, answer) = oneshot::channel();
-    groups.control(
-        control,
-        acks,
-        scheduled,
-        Box::new(|it| drop(sender.send(it))),
-    );
+    groups.control(control, writes, Box::new(|it| drop(sender.send(it))));
     drop(admission);
     let failure = match answer.await {
         Ok(GroupReply::Control(Ok(()))) => return Ok(done()),

@@ -5,7 +5,7 @@
 //! there is no room, it aborts at once.
 //!
 //! Until its commit, a transaction that publishes nothing may turn out only to finish work. Its calls therefore use the
-//! reserves, and the commit decides: it may use them too if it acknowledges jobs or only deletes, and schedules nothing.
+//! reserves, and the commit decides: it may use them too if it acknowledges jobs or only deletes, and adds no schedule or job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{OffsetsOf, RawError};
 use felix_wire::extension::requests::List;
 
-use super::{caches, schedules};
+use super::{caches, jobs, schedules};
 use crate::errors::append_failure;
 use crate::limits::{RECORD_OVERHEAD_BYTES, TRANSACTION_RECORD_BYTES};
 use crate::logs::stream::shard::StreamActor;
@@ -139,7 +139,7 @@ fn namespaces(
     Some(streams.map(|it| Arc::clone(&it.namespace)).collect())
 }
 
-/// Charges the cache writes, acknowledgements and schedules that travel with a commit.
+/// Charges the cache writes, acknowledgements, schedules and jobs that travel with a commit.
 fn charge_commit(
     client: &Client,
     id: &TransactionalId,
@@ -164,6 +164,7 @@ fn charge_commit(
                 .iter()
                 .filter_map(caches::cost)
                 .chain(scheduled)
+                .chain(writes.jobs.iter().filter_map(jobs::cost))
             {
                 *cost += write;
             }
@@ -185,7 +186,9 @@ fn charge_commit(
         let scheduled = writes
             .schedules
             .iter()
-            .map(|it| schedules::cost(it).bytes + RECORD_OVERHEAD_BYTES);
+            .map(schedules::cost)
+            .chain(writes.jobs.iter().filter_map(jobs::cost))
+            .map(|it| it.bytes + RECORD_OVERHEAD_BYTES);
         match cached.chain(scheduled).sum() {
             0 => Ok(()),
             bytes => store(client, id, participant, bytes, purpose),
@@ -214,10 +217,11 @@ fn charge_commit(
     }
 }
 
-/// The cache writes of a commit that acknowledges jobs are their results. A scheduled record is always new work.
+/// The cache writes of a commit that acknowledges jobs are their results. A schedule or a job is always new work.
 fn purpose_of_commit(writes: &BTreeMap<Participant, Writes>) -> Purpose {
     let cached = writes.values().flat_map(|it| &it.caches);
-    if writes.values().any(|it| !it.schedules.is_empty()) {
+    let adds_work = |it: &Writes| !it.schedules.is_empty() || it.jobs.iter().any(jobs::is_new_work);
+    if writes.values().any(adds_work) {
         Purpose::Start
     } else if writes.values().any(|it| !it.claims.is_empty()) {
         Purpose::Finish

@@ -1,8 +1,10 @@
 //! Takes a coordinator's messages to their participants, on this broker or on another.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use felix_engine::transactions::{Delivery, Message, Rejection};
+use felix_model::StreamId;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Ask, Call, List, Reply};
 use felix_wire::extension::transactions::{
@@ -20,6 +22,9 @@ use crate::operations::shared::BrokerContext;
 
 /// A warning is logged when a message has failed this many times, which takes a few seconds.
 const FAILURES_LOGGED: u32 = 25;
+
+/// How long upkeep waits for another shard's answer.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn new(shared: Weak<BrokerContext>) -> Courier {
     Arc::new(move |message, writes| {
@@ -54,7 +59,7 @@ fn encode(message: &Message, writes: Writes) -> Result<Call, Failure> {
         caches: List::build(writes.caches).map_err(|it| internal(&it))?,
         claims: List::build(writes.claims).map_err(|it| internal(&it))?,
     };
-    let ask = match writes.schedules.is_empty() {
+    let ask = match writes.schedules.is_empty() && writes.jobs.is_empty() {
         true => Ask::ParticipantControl(request),
         false => Ask::ParticipantSchedule(ParticipantSchedule {
             incarnation: request.incarnation,
@@ -63,6 +68,10 @@ fn encode(message: &Message, writes: Writes) -> Result<Call, Failure> {
             claims: request.claims,
             schedules: List::build(writes.schedules).map_err(|it| internal(&it))?,
             owner: writes.owner.as_deref().map(Into::into),
+            jobs: match writes.jobs.is_empty() {
+                true => None,
+                false => Some(List::build(writes.jobs).map_err(|it| internal(&it))?),
+            },
         }),
     };
     Ok(Call {
@@ -104,6 +113,26 @@ pub(super) async fn call_coordinator(
     .await
 }
 
+/// Asks another shard a question about a stream, and returns the numbers that it found.
+pub(crate) async fn look_up(
+    shared: &Arc<BrokerContext>,
+    id: &StreamId,
+    ask: Ask,
+) -> Result<List<u64>, Failure> {
+    let names = Names::new(
+        id.tenant.as_str(),
+        id.namespace.as_str(),
+        id.stream.as_str(),
+    );
+    let names = names.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+    let asking = Box::pin(call(shared, Call { names, ask }));
+    let answer = tokio::time::timeout(LOOK_UP_TIMEOUT, asking).await;
+    answer
+        .map_err(|_| unreachable())??
+        .found
+        .ok_or_else(unreadable)
+}
+
 /// Runs a broker-to-broker call on the leader of the call's shard, which may be this broker.
 #[expect(
     clippy::wildcard_enum_match_arm,
@@ -137,6 +166,8 @@ pub(crate) async fn call(
         | Reply::ParticipantSchedule(answer)
         | Reply::TransactionKnown(answer)
         | Reply::TransactionExpire(answer)
+        | Reply::QueueHolds(answer)
+        | Reply::QueueReaders(answer)
         | Reply::GroupShare(answer) => Ok(answer),
         _ => Err(unreadable()),
     }

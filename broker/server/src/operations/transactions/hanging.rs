@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use felix_engine::groups::Acks;
 use felix_engine::transactions::OpenTransaction;
 use felix_model::Remedy;
 use felix_model::transaction::{Control, Outcome, Stamp, Step};
@@ -17,6 +16,7 @@ use felix_wire::extension::transactions::TransactionKnown;
 
 use super::{caches, claims, courier, participant};
 use crate::clock::now;
+use crate::logs::groups::shard::GroupWrites;
 use crate::logs::registry::OpenShard;
 use crate::logs::stream::shard::StreamActor;
 use crate::metrics::as_gauge;
@@ -112,8 +112,7 @@ pub(crate) async fn check(shared: &Arc<BrokerContext>) {
                     &handle,
                     shard,
                     abort_marker(begun),
-                    Acks::new(),
-                    Vec::new(),
+                    GroupWrites::default(),
                 );
                 hanging += u64::from(aborted.await.is_err());
             }

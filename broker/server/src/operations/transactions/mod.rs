@@ -8,6 +8,7 @@ pub(crate) mod costs;
 pub(super) mod courier;
 pub(crate) mod dispatch;
 pub(crate) mod hanging;
+mod jobs;
 pub(crate) mod listings;
 pub(crate) mod participant;
 pub(crate) mod pinning;

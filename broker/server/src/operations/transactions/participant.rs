@@ -15,8 +15,8 @@ use felix_wire::ack::Owner;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Ask, Call, List, Text};
 use felix_wire::extension::transactions::{
-    ParticipantAnswer, ParticipantControl, ScheduleWrite, TransactionError, TransactionExpire,
-    TransactionKnown,
+    ParticipantAnswer, ParticipantControl, ParticipantSchedule, TransactionError,
+    TransactionExpire, TransactionKnown,
 };
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
@@ -29,7 +29,8 @@ use crate::logs::registry::open_failed::OpenFailed;
 use crate::logs::stream::StreamHandle;
 use crate::logs::stream::shard::Reply;
 use crate::logs::transactions::TransactionShard;
-use crate::operations::groups::limits;
+use crate::operations::groups::{limits, pointers, queue_retention};
+use crate::operations::kafka::shards::list;
 use crate::operations::shared::BrokerContext;
 
 /// Why this broker did not carry out a call. The caller tries again.
@@ -74,9 +75,7 @@ pub(crate) async fn serve(
     call: &Call,
 ) -> Result<ParticipantAnswer, NotDone> {
     match &call.ask {
-        Ask::ParticipantControl(request) => {
-            control(shared, &call.names, request, &List::default(), None).await
-        }
+        Ask::ParticipantControl(request) => control(shared, &call.names, request, None).await,
         Ask::ParticipantSchedule(request) => {
             let begin = ParticipantControl {
                 kind: ParticipantKind::Groups as u16,
@@ -86,12 +85,13 @@ pub(crate) async fn serve(
                 caches: List::default(),
                 claims: request.claims.clone(),
             };
-            let owner = request.owner.as_ref().map(|owner| owner.as_str());
-            control(shared, &call.names, &begin, &request.schedules, owner).await
+            control(shared, &call.names, &begin, Some(request)).await
         }
         Ask::TransactionKnown(request) => known(shared, request).await,
         Ask::TransactionExpire(request) => expire(shared, request).await,
         Ask::GroupShare(request) => limits::receive(shared, &call.names, request).await,
+        Ask::QueueHolds(request) => pointers::holds(shared, &call.names, request).await,
+        Ask::QueueReaders(request) => queue_retention::readers(shared, &call.names, request).await,
         _ => Err(invalid("this call is not allowed between brokers").into()),
     }
 }
@@ -100,7 +100,16 @@ pub(crate) fn done() -> ParticipantAnswer {
     ParticipantAnswer {
         error: 0,
         message: Text::default(),
+        found: None,
     }
+}
+
+/// The answer to a question about a queue.
+pub(crate) fn found(numbers: impl IntoIterator<Item = u64>) -> Result<ParticipantAnswer, Failure> {
+    Ok(ParticipantAnswer {
+        found: Some(list(numbers)?),
+        ..done()
+    })
 }
 
 /// The answer that a participant gives when it rejects a transaction's writes.
@@ -108,6 +117,7 @@ pub(super) fn rejected(rejection: Rejection) -> ParticipantAnswer {
     ParticipantAnswer {
         error: error_of(rejection.kind).number(),
         message: rejection.message.into(),
+        found: None,
     }
 }
 
@@ -118,23 +128,22 @@ fn not_found() -> ParticipantAnswer {
     }
 }
 
-/// The stream that a `Begin` or a marker is for, if it still has that incarnation.
-pub(super) async fn stream(
+/// The stream that a call is for, if it still has that incarnation.
+pub(crate) async fn stream(
     shared: &BrokerContext,
     names: &Names,
-    request: &ParticipantControl,
+    incarnation: u64,
 ) -> Option<Arc<StreamHandle>> {
     let id = StreamId::new(names.tenant(), names.namespace(), names.stream()).ok()?;
     let handle = shared.find(&id).await?;
-    (handle.spec().incarnation == Incarnation(request.incarnation)).then_some(handle)
+    (handle.spec().incarnation == Incarnation(incarnation)).then_some(handle)
 }
 
 async fn control(
     shared: &Arc<BrokerContext>,
     names: &Names,
     request: &ParticipantControl,
-    schedules: &List<ScheduleWrite>,
-    owner: Option<&str>,
+    additions: Option<&ParticipantSchedule>,
 ) -> Result<ParticipantAnswer, NotDone> {
     let control =
         Control::parse(&request.batch).ok_or_else(|| invalid("invalid control record"))?;
@@ -147,12 +156,12 @@ async fn control(
             let handle = shared.coordinators.handle(&shared.shards);
             Some(append(shared, handle, shard, control).await?)
         }
-        ParticipantKind::Stream => match stream(shared, names, request).await {
+        ParticipantKind::Stream => match stream(shared, names, request.incarnation).await {
             Some(handle) => Some(append(shared, &handle, shard, control).await?),
             None => None,
         },
         ParticipantKind::Groups => {
-            claims::control(shared, names, request, control, schedules, owner).await?
+            claims::control(shared, names, request, control, additions).await?
         }
         ParticipantKind::Cache => caches::control(shared, names, request, control).await?,
     };

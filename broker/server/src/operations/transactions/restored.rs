@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use felix_engine::groups::Acks;
 use felix_engine::transactions::Gate;
 use felix_model::ShardIndex;
 use felix_model::transaction::Control;
@@ -15,6 +14,7 @@ use super::hanging::abort_marker;
 use super::participant::{self, NotDone};
 use super::{caches, claims};
 use crate::logs::cache::CacheHandle;
+use crate::logs::groups::shard::GroupWrites;
 use crate::logs::log::Log;
 use crate::logs::stream::StreamHandle;
 use crate::operations::shared::BrokerContext;
@@ -35,7 +35,7 @@ pub(crate) async fn detach_stream(
     }
     let groups = shared.shards.open_groups(handle, shard).await?;
     for marker in markers(&groups.gate()) {
-        claims::send(shared, handle, shard, marker, Acks::new(), Vec::new()).await?;
+        claims::send(shared, handle, shard, marker, GroupWrites::default()).await?;
     }
     logs.push(groups.own_log());
     Ok(logs)

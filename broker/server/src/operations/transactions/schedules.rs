@@ -15,6 +15,7 @@ use crate::logs::stream::StreamSpec;
 use crate::logs::transactions::Writes;
 use crate::operations::client::Client;
 use crate::operations::groups::check_durable;
+use crate::operations::groups::queues::check_not_old_job;
 use crate::operations::groups::schedule::{schedule_id, scheduled_batch};
 use crate::operations::permissions::check_group;
 use crate::operations::quotas::Cost;
@@ -36,6 +37,7 @@ pub(crate) async fn admit(
         let handle = client.shared.stream(&id, &client.principal).await?;
         let spec = handle.spec();
         check_durable(&spec)?;
+        check_not_old_job(&spec, &sent.headers)?;
         decode(&spec, None, &sent)?;
         let kind = ParticipantKind::Groups;
         let shard = handle.index(sent.shard)?;

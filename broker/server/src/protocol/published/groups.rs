@@ -278,6 +278,8 @@ fn message(answer: GroupReply, request_id: u64, peer: &Peer) -> Result<Message, 
         | GroupReply::Jobs { .. }
         | GroupReply::Counts(_)
         | GroupReply::Job(_)
+        | GroupReply::Queue(_)
+        | GroupReply::Drain
         | GroupReply::Due(_)
         | GroupReply::SeekPlan(_)
         | GroupReply::Scheduled { .. }
@@ -292,6 +294,7 @@ fn record(delivery: Delivery, skipped: bool, times: bool) -> GroupRecord {
         record,
         attempts,
         skipped_before,
+        ..
     } = delivery;
     GroupRecord {
         offset: record.offset.0,

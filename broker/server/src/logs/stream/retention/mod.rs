@@ -4,6 +4,7 @@
 //! space. Followers free their space when they see the leader's log shrink.
 
 pub(crate) mod log_start;
+pub(crate) mod queue;
 mod retained;
 pub(super) mod sift;
 
@@ -35,27 +36,23 @@ pub(crate) fn retention_suspended() -> String {
 type PendingStart = Result<Option<Recording>, RecoveryError>;
 
 impl Streams {
-    /// Applies retention to every open durable shard, except those that are only compacted. For a log without limits it
-    /// only notes the append times, in case limits are set later. Blocking.
+    /// Applies retention to every open durable shard, except those of queues and those that are only compacted. For a log
+    /// without limits it only notes the append times, in case limits are set later. Blocking.
     pub(crate) fn retain(self: &Arc<Self>) {
-        let warn = |OpenShard { handle, shard, .. }: &OpenShard<StreamSpec>,
-                    error: RecoveryError| {
-            tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "retention could not be applied");
-        };
-        // A pass also dates new records. Without a trusted time, only a size limit is worth that risk.
-        let is_due = |spec: &StreamSpec| {
-            let limits = spec.retention();
-            limits.is_some_and(|it| it.max_bytes.is_some() || clock::is_trusted())
-        };
+        let shards = self.open_shards_of(|spec| spec.queue.is_none() && spec.may_apply_retention());
+        self.start_at(shards.into_iter().filter_map(|served| {
+            let start = Self::first_retained(&served).inspect_err(|error| warn(&served, error));
+            Some((served, start.ok()?))
+        }));
+    }
+
+    /// Raises the start of each shard to its offset, and frees the disk space below. Blocking.
+    fn start_at(self: &Arc<Self>, starts: impl Iterator<Item = (OpenShard<StreamSpec>, Offset)>) {
         // Start all group log writes before waiting for any, so that a shard without a majority does not delay the
         // others.
-        let mut begun = Vec::new();
-        for served in self.open_shards_of(is_due) {
-            match Self::first_retained(&served) {
-                Ok(start) => begun.push((self.record_start(&served, start), start, served)),
-                Err(error) => warn(&served, error),
-            }
-        }
+        let begun: Vec<_> = starts
+            .map(|(served, start)| (self.record_start(&served, start), start, served))
+            .collect();
         for (recording, start, served) in begun {
             let OpenShard { actor, .. } = &served;
             let apply = |()| match start > actor.marks().start {
@@ -63,7 +60,7 @@ impl Streams {
                 false => free(actor),
             };
             if let Err(error) = await_record(actor, recording).and_then(apply) {
-                warn(&served, error);
+                warn(&served, &error);
             }
         }
     }
@@ -103,7 +100,7 @@ impl Streams {
             .retention()
             .filter(|_| !has_uncovered_commits(spec, actor));
         let mut limits = limits.unwrap_or_default();
-        if !clock::is_trusted() || spec.retention_held_until > Some(now()) {
+        if spec.holds_old_records() {
             limits.max_age_ms = None;
         }
         limits
@@ -202,10 +199,25 @@ impl StreamSpec {
         }
     }
 
+    /// Whether nothing may be removed or forgotten for its age, because of a restore or a doubtful clock.
+    pub(in crate::logs) fn holds_old_records(&self) -> bool {
+        !clock::is_trusted() || self.retention_held_until.is_some_and(|until| until > now())
+    }
+
+    /// A pass also dates new records. Without a trusted time, only a size limit is worth that risk.
+    fn may_apply_retention(&self) -> bool {
+        let limits = self.retention();
+        limits.is_some_and(|it| it.max_bytes.is_some() || clock::is_trusted())
+    }
+
     /// Whether retention would remove records.
     pub(super) fn has_bounds(&self) -> bool {
         self.retention().unwrap_or_default() != RetentionPolicy::default()
     }
+}
+
+fn warn(OpenShard { handle, shard, .. }: &OpenShard<StreamSpec>, error: &RecoveryError) {
+    tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "retention could not be applied");
 }
 
 /// Whether a shard has commits from an older release, and no operator has confirmed that retention may remove them.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use felix_engine::groups::{
     Delivery, GroupName, GroupReply, GroupRequest, Holder, Item, Outcome, Poll, Settle,
     SettleRefused, Verb, limits,
@@ -13,12 +14,13 @@ use felix_wire::extension::raw::ShareAcquire;
 use felix_wire::extension::requests::{
     Answered, Claim, Claimed, GroupAck, GroupClaim, GroupExtend, GroupExtended, GroupFail,
     GroupFailed, GroupNack, GroupPoll, GroupPolled, GroupRelease, GroupSetAside, GroupWait,
-    GroupWaited, JobFinish, List, Settled, Text, Unsettled,
+    GroupWaited, JobFinish, List, QueueFinish, QueueProgress, Settled, Text, Unsettled,
 };
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 
 use super::{Context, GroupCall, Prepared, headers, seek_to};
 use crate::operations::groups::errors::{mismatch, unsettled};
+use crate::operations::groups::queues::check_size;
 use crate::operations::groups::{holder, name};
 use crate::operations::kafka::shards::list;
 
@@ -36,7 +38,7 @@ impl GroupCall for GroupPoll {
             bytes_max: self.max_bytes as usize,
             ..context.poll(&self.group, self.consumer.as_ref())?
         });
-        Ok(claiming::<Self>(context, self.shard, request))
+        Ok(claiming::<Self>(context, self.shard, request, false))
     }
 }
 
@@ -47,12 +49,14 @@ impl GroupCall for GroupClaim {
                 max_records: self.max_records,
                 visibility_ms: self.visibility_ms.into(),
                 reclaim: self.reclaim,
+                is_busy: self.isolates && self.busy,
                 worker_age_ms: self.worker_age_ms.unwrap_or(0),
                 ..context.poll(&self.group, Some(&self.consumer))?
             },
             sequential: self.sequential,
         };
-        Ok(claiming::<Self>(context, self.shard, request))
+        let isolates = self.isolates;
+        Ok(claiming::<Self>(context, self.shard, request, isolates))
     }
 }
 
@@ -68,7 +72,7 @@ impl GroupCall for ShareAcquire {
             start: seek_to(self.start),
             policy: self.policy,
         };
-        Ok(claiming::<Self>(context, self.shard, request))
+        Ok(claiming::<Self>(context, self.shard, request, false))
     }
 }
 
@@ -97,6 +101,32 @@ impl GroupCall for JobFinish {
         let verb = Verb::Finish { receipt };
         let claims = list([self.claim.clone()])?;
         let settle = context.settle(&self.group, self.consumer.as_ref(), &claims, verb)?;
+        Ok(settling::<Self>(self.shard, settle).pinned_to(self.incarnation))
+    }
+}
+
+impl GroupCall for QueueFinish {
+    fn prepare(&self, context: &Context<'_>) -> Result<Prepared, Failure> {
+        check_count(self.jobs.len())?;
+        let results: Vec<_> = self.jobs.iter().map(|job| job.result).collect();
+        for result in results.iter().flatten() {
+            check_size(context.spec, "a result", result.len())?;
+        }
+        let keep_ms = self.keep_ms;
+        let verb = Verb::Complete { results, keep_ms };
+        let claims = list(self.jobs.iter().map(|job| job.claim))?;
+        let settle = context.settle(&self.group, Some(&self.consumer), &claims, verb)?;
+        Ok(settling::<Self>(self.shard, settle).pinned_to(self.incarnation))
+    }
+}
+
+impl GroupCall for QueueProgress {
+    fn prepare(&self, context: &Context<'_>) -> Result<Prepared, Failure> {
+        check_size(context.spec, "a job's progress", self.progress.len())?;
+        // A copy, so that the groups do not keep the whole frame.
+        let verb = Verb::Progress(Bytes::copy_from_slice(&self.progress));
+        let claims = list([self.claim.clone()])?;
+        let settle = context.settle(&self.group, None, &claims, verb)?;
         Ok(settling::<Self>(self.shard, settle).pinned_to(self.incarnation))
     }
 }
@@ -170,6 +200,7 @@ pub(crate) fn default_poll(group: GroupName, holder: Holder) -> Poll {
         wait_ms: 0,
         visibility_ms: 0,
         reclaim: false,
+        is_busy: false,
         worker_age_ms: 0,
         bytes_max: 0,
         record_bytes_max: RECORD_BYTES_MAX,
@@ -188,12 +219,7 @@ impl Context<'_> {
         claims: &List<Claim>,
         verb: Verb,
     ) -> Result<Settle, Failure> {
-        let count = claims.len();
-        let limit = limits::MOVED_MAX;
-        if count > limit {
-            let message = format!("{count} claims at once are over the limit of {limit}");
-            return Err(Failure::new(Code::InvalidRequest, message).with_reason("too_many"));
-        }
+        check_count(claims.len())?;
         let items = claims.iter().map(|claim| Item {
             offset: Offset(claim.offset),
             attempts: claim.attempts,
@@ -212,18 +238,33 @@ impl Context<'_> {
     }
 }
 
+fn check_count(claims: usize) -> Result<(), Failure> {
+    let limit = limits::MOVED_MAX;
+    if claims <= limit {
+        return Ok(());
+    }
+    let message = format!("{claims} claims at once are over the limit of {limit}");
+    Err(Failure::new(Code::InvalidRequest, message).with_reason("too_many"))
+}
+
 fn claiming<A: Answered<Reply = GroupPolled>>(
     context: &Context<'_>,
     shard: u32,
     request: GroupRequest,
+    isolates: bool,
 ) -> Prepared {
     let is_granted = context.extensions.contains(Extension::Incarnations);
     let incarnation = is_granted.then_some(context.spec.incarnation.0);
     Prepared::new::<A>(shard, request, move |answer| {
-        let GroupReply::Records(deliveries) = answer else {
+        let (alone, deliveries) = if let GroupReply::Records(deliveries) = answer {
+            (deliveries.iter().any(|it| it.is_alone), deliveries)
+        } else if matches!(answer, GroupReply::Drain) {
+            (true, Vec::new())
+        } else {
             return Err(mismatch());
         };
         Ok(GroupPolled {
+            alone: alone && isolates,
             records: list(deliveries.into_iter().map(claimed))?,
             incarnation,
         })

@@ -150,7 +150,7 @@ fn on_job<A: Answered<Reply = JobFound>>(
     }))
 }
 
-fn status(job: &JobView) -> JobStatus {
+pub(super) fn status(job: &JobView) -> JobStatus {
     JobStatus {
         offset: job.offset.0,
         state: wire_state(job.state),
@@ -162,7 +162,7 @@ fn status(job: &JobView) -> JobStatus {
     }
 }
 
-fn wire_state(state: JobState) -> wire::JobState {
+pub(super) fn wire_state(state: JobState) -> wire::JobState {
     match state {
         JobState::Waiting => wire::JobState::Waiting,
         JobState::Running => wire::JobState::Running,
@@ -172,5 +172,7 @@ fn wire_state(state: JobState) -> wire::JobState {
         JobState::Cancelled => wire::JobState::Cancelled,
         JobState::Forgotten => wire::JobState::Forgotten,
         JobState::Absent => wire::JobState::Absent,
+        JobState::Scheduled => wire::JobState::Scheduled,
+        JobState::Expired => wire::JobState::Expired,
     }
 }

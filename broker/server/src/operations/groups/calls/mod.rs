@@ -4,6 +4,7 @@
 mod claims;
 mod jobs;
 mod manage;
+mod queues;
 mod schedules;
 
 use std::fmt::Debug;

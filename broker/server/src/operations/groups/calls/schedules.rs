@@ -4,9 +4,7 @@ use std::convert::identity;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_engine::groups::{
-    Cron, GroupRefused, GroupReply, GroupRequest, ScheduleId, ScheduleView, owner_of,
-};
+use felix_engine::groups::{Cron, GroupRefused, GroupReply, GroupRequest, ScheduleView, owner_of};
 use felix_model::{ShardIndex, TimeMs, codec};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{
@@ -18,13 +16,15 @@ use felix_wire::extension::requests::{
 use super::{Context, GroupCall, Prepared, headers, page};
 use crate::clock::now;
 use crate::operations::groups::errors::{mismatch, refused};
-use crate::operations::groups::schedule::{schedule_id, scheduled_batch};
+use crate::operations::groups::queues::check_not_old_job;
+use crate::operations::groups::schedule::{id_text, schedule_id, scheduled_batch};
 use crate::operations::kafka::shards::list;
 use crate::operations::schedule_owners::ScheduleOwners;
 
 impl GroupCall for ScheduleAdd {
     fn prepare(&self, context: &Context<'_>) -> Result<Prepared, Failure> {
         let spec = context.spec;
+        check_not_old_job(spec, &self.headers)?;
         let id = self.id.clone().map_or_else(random_id, Ok)?;
         let key = self.key.as_deref();
         let shard = self.shard.unwrap_or_else(|| {
@@ -137,7 +137,7 @@ impl GroupCall for RecurringList {
                 return Err(mismatch());
             };
             let schedules = list(all.into_iter().map(|(id, recurrence)| RecurringListing {
-                id: text(&id),
+                id: id_text(&id),
                 recurrence,
             }))?;
             Ok(RecurringListed { schedules })
@@ -222,17 +222,13 @@ fn waiting(view: ScheduleView, shard: u32, is_suspended: bool) -> Waiting {
         headers = List::build(headers.iter().chain([notice])).unwrap_or(headers);
     }
     Waiting {
-        id: text(&view.id),
+        id: id_text(&view.id),
         shard,
         due_ms: view.due.0,
         headers,
         key: record.as_ref().and_then(|record| record.key.clone()),
         value: record.and_then(|record| record.value),
     }
-}
-
-fn text(id: &ScheduleId) -> Text {
-    String::from_utf8_lossy(id.as_bytes()).into_owned().into()
 }
 
 /// Encodes the cursor for the next page of schedules: the shard, then the last schedule's due time and order number. A

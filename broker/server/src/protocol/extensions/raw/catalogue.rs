@@ -31,6 +31,10 @@ pub(super) fn start(state: &StreamState, names: Names, call: CatalogueCall, call
                 let created = manage::create(&client, &token, &names, &request).await;
                 caller.reply(created.map(Reply::CatalogueCreate));
             }
+            CatalogueCall::CatalogueChange(request) => {
+                let changed = manage::change(&client, &token, &names, &request).await;
+                caller.reply(changed.map(Reply::CatalogueChange));
+            }
             CatalogueCall::CatalogueDelete(request) => {
                 let deleted = manage::delete(&client, &token, &names, &request).await;
                 caller.reply(deleted.map(Reply::CatalogueDelete));
