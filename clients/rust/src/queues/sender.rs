@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use felix_wire::extension::requests::{AddedJob, JOBS_PER_ADD_MAX, List, QueueAdd};
-use felix_wire::extension::transactions::TransactionError;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -287,10 +286,8 @@ impl Queue {
                     drop(pending.told.send(Ok(handle)));
                 }
             }
-            // The cause may be a single job, such as one with the id of a recurring schedule.
-            Err(failed)
-                if failed.code() == TransactionError::WriteRefused.word() && jobs.len() > 1 =>
-            {
+            // One of the jobs has the id of a recurring schedule, and must fail alone.
+            Err(failed) if failed.code() == "invalid_argument" && jobs.len() > 1 => {
                 for pending in jobs {
                     Box::pin(self.send_in_transaction(shard, vec![pending])).await;
                 }

@@ -8,14 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use felix_wire::extension::requests::{JobState, JobToAdd, JobWrite, List, QueueGet, Text};
+use felix_wire::extension::requests::{
+    JobState, JobToAdd, JobWrite, List, QueueGet, RecurringList, Text,
+};
+use felix_wire::extension::transactions::TransactionError;
 
-use super::add::CheckedJob;
+use super::add::{CheckedJob, id_recurs};
 use super::handle::JobName;
 use super::layout::{Layout, WhenMissing};
 use super::{JobHandle, NewJob, Queue, read_all};
 use crate::backoff;
 use crate::calls::{CallOptions, Repeat};
+use crate::client::Client;
 use crate::error::{CallFailed, Refused, TransactionFailed};
 use crate::groups::GroupRecord;
 use crate::keyed::oversized;
@@ -28,7 +32,12 @@ pub(crate) struct JobWrites {
     /// The shard of each job that it adds, by stream and id.
     added: BTreeMap<(Text, Text), u32>,
     cancelled: BTreeSet<(Text, Text)>,
+    pub(crate) chosen_ids: ChosenIds,
 }
+
+/// The ids that the program chose for a transaction's new jobs, by stream and shard.
+#[derive(Debug, Default)]
+pub(crate) struct ChosenIds(BTreeMap<(Text, u32), BTreeSet<Text>>);
 
 /// What the shards say about an id.
 #[derive(Clone, Copy, Debug)]
@@ -228,6 +237,10 @@ impl JobWrites {
             incarnation: Some(layout.stream.incarnation),
             ..queue.job_write(on, kind, Some(id.clone()))
         };
+        for on in [shard, home].into_iter().filter(|_| job.is_named) {
+            let ids = self.chosen_ids.0.entry((key.0.clone(), on)).or_default();
+            ids.insert(id.clone());
+        }
         self.writes.push(JobWrite {
             job: job.wire,
             ..write(shard, JobWrite::ADD)
@@ -256,5 +269,33 @@ impl JobWrites {
             }
         }
         self.writes.push(cancel);
+    }
+}
+
+impl ChosenIds {
+    /// Blames a refused commit on the id of a recurring schedule, as an add outside a transaction does.
+    pub(crate) async fn explain(
+        self,
+        client: &Client,
+        failed: TransactionFailed,
+    ) -> TransactionFailed {
+        if failed.code() != TransactionError::WriteRefused.word() {
+            return failed;
+        }
+        for ((stream, shard), ids) in self.0 {
+            let Ok(names) = client.named(stream.as_str()) else {
+                continue;
+            };
+            let how = CallOptions::new(Repeat::Never);
+            let listed = client
+                .inner
+                .ask_leader(None, &names, shard, RecurringList { shard }, how);
+            if let Ok(listed) = listed.await
+                && let Some(found) = listed.schedules.iter().find(|it| ids.contains(&it.id))
+            {
+                return id_recurs(found.id.as_str()).into();
+            }
+        }
+        failed
     }
 }

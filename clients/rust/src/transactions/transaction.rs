@@ -298,7 +298,7 @@ impl Transaction {
             let code = Code::InvalidRequest.name();
             return Err(TransactionFailed::refused(code, message));
         }
-        let writes = self.writes.lock().take().ok_or(TransactionFailed::Ended)?;
+        let mut writes = self.writes.lock().take().ok_or(TransactionFailed::Ended)?;
         if writes.is_empty() {
             return Ok(());
         }
@@ -310,7 +310,9 @@ impl Transaction {
         // The commit has its own deadline, and a slow broker is not the handler's fault.
         let _pause = job.as_ref().map(ActiveJob::pause_time);
         let (conditions, bounds) = (writes.conditions(), writes.bounds());
+        let chosen_ids = std::mem::take(&mut writes.jobs.chosen_ids);
         if let Err(failed) = self.send(writes).await {
+            let failed = Box::pin(chosen_ids.explain(self.client(), failed)).await;
             return Err(Box::pin(self.validate(failed, conditions, &bounds)).await);
         }
         if let Some(job) = &job {
