@@ -162,6 +162,29 @@ groups:
         annotations:
           summary: "{{ $value }} records were set aside: see `felixctl group dead-letters`"
           action: "List them with `felixctl group dead-letters ls`, fix the worker, then redrive or discard them."
+      - alert: FelixQueueHasNoWorker
+        expr: >-
+          sum by (queue) (felix_queue_jobs{state=~"waiting|retrying"}) > 0
+          unless sum by (queue) (felix_queue_jobs{state="running"}) > 0
+          unless sum by (queue) (felix_queue_workers_waiting) > 0
+          unless sum by (queue) (increase(felix_queue_run_seconds_count[2m])) > 0
+          unless sum by (queue) (felix_queue_paused) > 0
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $value }} jobs wait in queue {{ $labels.queue }}, and no worker takes them"
+          action: "Start its workers, or read their logs. If the jobs are meant to wait, run `felixctl queue pause QUEUE`."
+      # It compares with the highest count of an earlier period, because a failover leaves a gap in the series.
+      - alert: FelixQueueNewDeadLetters
+        expr: >-
+          sum by (queue) (felix_queue_jobs{state="dead"})
+          - (max_over_time(sum by (queue) (felix_queue_jobs{state="dead"})[10m:1m] offset 15m)
+          or 0 * sum by (queue) (felix_queue_jobs{state="dead"})) > 0
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "queue {{ $labels.queue }} has {{ $value }} more dead letters than 15 minutes ago"
+          action: "See their errors with `felixctl queue jobs QUEUE --state dead`, fix the cause, and run `felixctl queue retry QUEUE ID`."
       - alert: FelixTransactionHanging
         expr: felix_transactions_hanging > 0
         for: 1m

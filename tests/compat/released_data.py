@@ -31,13 +31,25 @@ WORK_QUEUE = {
     "schedule ls jobs": {"id": "leap-day", "cron": "30 2 29 2 *", "time_zone": "Europe/Berlin", "value": "report"},
 }
 DELAYED_JOB = {"due": "2031-01-01T00:00:00.000Z", "value": "far-away"}
-# The lock was taken and released once, so the cache of locks has given out the versions 0 and 1.
-READ_QUEUE_AND_LOCK = """
+QUEUE = "== queue ['done', 'dead', 'waiting', 'scheduled'] sent"
+QUEUE_REFUSED = "== queue is refused until `cluster finalize`"
+READ_QUEUE = f"""
 import felix
 
 with felix.connect() as client:
     jobs = [client.queue("receipts").job(id) for id in ("finished", "dead", "waiting", "delayed")]
-    print("== queue", [job.status().state for job in jobs], jobs[0].result(timeout=30))
+    try:
+        print("== queue", [job.status().state for job in jobs], jobs[0].result(timeout=30))
+    except felix.FelixError as error:
+        if "cluster finalize" not in str(error):
+            raise
+        print({QUEUE_REFUSED!r})
+"""
+# The lock was taken and released once, so the cache of locks has given out the versions 0 and 1.
+READ_LOCK = """
+import felix
+
+with felix.connect() as client:
     with client.lock("report", wait=30) as held:
         print("== lock", held.token > 1)
 """
@@ -71,8 +83,8 @@ class Client:
             return struct.unpack_from(">q", wire.ask(OFFSET_FETCH, 1, text(group) + partitions), len(partitions))[0]
 
 
-def read_everything(client: Client) -> Iterator[str]:
-    """Yields the lines of a release's data.txt."""
+def read_everything(client: Client, finalizes: bool = True) -> Iterator[str]:
+    """Yields the lines of a release's data.txt. Only a queue needs `cluster finalize`, so it is read last."""
     streams = [row["stream"] for row in client.rows("stream ls")]
     yield "== streams " + " ".join(streams)
     for stream in ("default orders", "default events", "default latest", "default slow", "shop orders"):
@@ -124,7 +136,14 @@ def read_everything(client: Client) -> Iterator[str]:
             counter = client.rows("counter get stats expiring")[0]["value"]
             yield f"== delayed job, expiring counter {has_one_row(delayed, DELAYED_JOB)} {counter}"
     if "receipts" in streams:
-        yield from client.python(READ_QUEUE_AND_LOCK)
+        lock = client.python(READ_LOCK)
+        yield from finalize_and_read_queue(client) if finalizes else client.python(READ_QUEUE)
+        yield from lock
+
+
+def finalize_and_read_queue(client: Client) -> list[str]:
+    client.rows("cluster finalize")
+    return until(lambda: [line for line in client.python(READ_QUEUE) if line != QUEUE_REFUSED], "the brokers to follow")
 
 
 def await_migrated_rules(client: Client) -> None:
@@ -141,11 +160,14 @@ def has_one_row(rows: list[dict[str, Any]], fields: dict[str, Any]) -> bool:
     return [{name: row.get(name) for name in fields} for row in rows] == [fields]
 
 
-def differences(client: Client, release: Release, has_hosts: bool = False) -> list[str]:
+def differences(client: Client, release: Release, has_hosts: bool = False, finalizes: bool = True) -> list[str]:
     expected = (release.folder / "data.txt").read_text().splitlines()
     if has_hosts:
         expected[expected.index("== accounts ['robot']")] = f"== accounts {[*HOST_ACCOUNTS, 'robot']}"
-    return list(difflib.unified_diff(expected, list(read_everything(client)), "released", "now", n=0, lineterm=""))
+    if not finalizes:
+        expected = [QUEUE_REFUSED if line == QUEUE else line for line in expected]
+    found = list(read_everything(client, finalizes))
+    return list(difflib.unified_diff(expected, found, "released", "now", n=0, lineterm=""))
 
 
 def unpack(archive: Path, into: Path) -> float:

@@ -33,11 +33,11 @@ WITH_HISTORY = RELEASES[2]
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_released_data_reads_the_same_at_the_first_and_the_second_start(release, tmp_path):
-    """The second start reads whatever the first one migrated."""
+    """The second start reads whatever the first one migrated, before the upgrade is finalized."""
     written = unpack(release.folder / "data.tar.gz", tmp_path / "node")
     for start in (1, 2):
         with serving(tmp_path, written + start * HOUR, brokers=1 if release == SINGLE_NODE else 3) as client:
-            assert differences(client, release) == []
+            assert differences(client, release, finalizes=start == 2) == []
             if start == 2:
                 if release != SINGLE_NODE:
                     client.rows("cluster finalize")

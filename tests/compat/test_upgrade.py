@@ -114,6 +114,14 @@ def check_that_moves_leave_no_gap(hosts: list[Host]) -> None:
     assert offsets == list(range(offsets[0], offsets[0] + len(hosts)))
 
 
+def check_that_a_released_stream_becomes_a_queue(host: Host) -> None:
+    records = host.run("felixctl read receipts --timeout 180s").split()
+    host.run("felixctl queue create receipts --timeout 180s")
+    for is_new in (True, False):
+        assert json.loads(host.run("felixctl queue add receipts job --id one --json --timeout 180s"))["added"] == is_new
+    assert host.run("felixctl read receipts --timeout 180s").split() == [*records, "job"]
+
+
 def upgrade_stopped(network: Network, hosts: list[Host]) -> None:
     for host in reversed(hosts):
         host.stop()
@@ -155,6 +163,7 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
         check("one upgraded host")
         restart_with(two, network.programs, load)
         assert finalize(two)["enabled"] == features, "a feature was turned on that an old host lacks"
+        assert "cluster finalize" in two.attempt("felixctl queue create receipts").stderr
         check("two upgraded hosts")
         for host in (two, three):
             lead_everything(host)
@@ -177,6 +186,7 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
             await_health(host)
         check("a restart of all hosts")
         check_that_moves_leave_no_gap(hosts)
+        check_that_a_released_stream_becomes_a_queue(one)
         load.finish()
 
 

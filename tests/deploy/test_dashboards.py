@@ -155,6 +155,29 @@ def test_an_alert_fires_only_on_its_fault(alert, metric, healthy, faulty):
         assert firing({f"felix_{name}": f"{it}x10" for name, it in (usual | {metric: value}).items()}, 10) == expected
 
 
+def queue_alerts(series):
+    """The alerts that fire for a queue whose metrics are zero, apart from `series`."""
+    states = {f'jobs{{queue="q",state="{state}"}}': series.get(state, "0x70") for state in ("waiting", "running", "dead")}
+    others = {f'{name}{{queue="q"}}': series.get(name, "0x70") for name in ("workers_waiting", "paused", "run_seconds_count")}
+    return firing({f"felix_queue_{name}": values for name, values in (states | others).items()})
+
+
+@needs_promtool
+def test_waiting_jobs_raise_an_alert_only_if_the_queue_has_no_worker_and_is_not_paused():
+    assert queue_alerts({}) == set()
+    assert queue_alerts({"waiting": "3x70"}) == {"QueueHasNoWorker"}
+    for excuse in ({"running": "1x70"}, {"workers_waiting": "1x70"}, {"run_seconds_count": "0+1x70"}, {"paused": "1x70"}):
+        assert queue_alerts({"waiting": "3x70"} | excuse) == set(), excuse
+
+
+@needs_promtool
+def test_new_dead_letters_raise_an_alert_and_old_ones_do_not_even_after_a_failover():
+    for new in ("0x60 1x10", "7x60 8x10", "_x60 1x10"):
+        assert queue_alerts({"dead": new}) == {"QueueNewDeadLetters"}, new
+    for old in ("7x70", "0x20 7x50", "7x48 stale _x2 7x20", "7x60 2x10"):
+        assert queue_alerts({"dead": old}) == set(), old
+
+
 def check(expressions):
     names = known()
     assert len(names) > 80

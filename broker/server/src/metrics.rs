@@ -1,7 +1,7 @@
 //! Defines the broker's metrics. The hot path holds clones of the handles, so counting costs one atomic add.
 //!
-//! Labels are bounded: only the groups that lag most and the tenants with a full queue are named. Details are in
-//! listings.
+//! Labels are bounded: only the groups that lag most, the fullest job queues and the tenants with a full publish queue
+//! are named. Details are in listings.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -26,6 +26,43 @@ const STORAGE_QUOTA_USED: (&str, &str, &str) = (
     "felix_tenant_storage_quota_used_ratio",
     "The share of each storage quota that the cluster uses, by tenant and namespace. A tenant's own has an empty namespace.",
 );
+
+pub(crate) const QUEUE_JOBS: (&str, &str, &str) = (
+    "gauge",
+    "felix_queue_jobs",
+    "Jobs by queue and state. Like all metrics of queues, it covers the shards that this broker leads, and its 100 queues with the most unfinished jobs.",
+);
+
+pub(crate) const QUEUE_OLDEST_WAITING: (&str, &str, &str) = (
+    "gauge",
+    "felix_queue_oldest_waiting_age_seconds",
+    "Age of the oldest job that waits for its first attempt, by queue, or 0 if none waits.",
+);
+
+pub(crate) const QUEUE_WORKERS_WAITING: (&str, &str, &str) = (
+    "gauge",
+    "felix_queue_workers_waiting",
+    "Polls of workers that wait for a job, by queue. A worker counts once for each shard.",
+);
+
+pub(crate) const QUEUE_PAUSED: (&str, &str, &str) = (
+    "gauge",
+    "felix_queue_paused",
+    "1 while the queue is paused.",
+);
+
+pub(crate) const QUEUE_FAILURES: (&str, &str, &str) = (
+    "counter",
+    "felix_queue_failures_total",
+    "Attempts of jobs that failed, by queue.",
+);
+
+pub(crate) const QUEUE_RUN_SECONDS: (&str, &str, &str) = (
+    "histogram",
+    "felix_queue_run_seconds",
+    "Time from the claim of a job to the end of that attempt, by queue.",
+);
+
 const TOP_LAG_GROUPS: usize = 100;
 
 felix_process::metrics! {
@@ -233,7 +270,8 @@ felix_process::metrics! {
         "Scheduled records that are waiting for their time.";
     ready = "gauge" "felix_ready_state"
         "1 while the broker takes new clients.";
-    @listed TOP_LAG, TENANT_STORAGE, STORAGE_QUOTA_USED;
+    @listed TOP_LAG, TENANT_STORAGE, STORAGE_QUOTA_USED, QUEUE_JOBS, QUEUE_OLDEST_WAITING,
+        QUEUE_WORKERS_WAITING, QUEUE_PAUSED, QUEUE_FAILURES, QUEUE_RUN_SECONDS;
 }
 
 impl Metrics {
@@ -256,9 +294,8 @@ impl Metrics {
     /// Renders the text of `/metrics`. The per-group lags are appended by hand, because the recorder would keep each
     /// series forever.
     pub(crate) fn render(&self, lags: BTreeMap<(String, String), u64>) -> String {
-        let (kind, name, help) = TOP_LAG;
-        let mut text = self.export.render();
-        text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        let (_, name, _) = TOP_LAG;
+        let mut text = self.export.render() + &head(TOP_LAG);
         let mut lags = Vec::from_iter(lags);
         lags.sort_by_key(|(_, lag)| Reverse(*lag));
         for ((stream, group), lag) in lags.into_iter().take(TOP_LAG_GROUPS) {
@@ -272,9 +309,13 @@ impl Metrics {
     }
 }
 
+/// The lines that describe a metric whose series are rendered by hand.
+pub(crate) fn head((kind, name, help): (&str, &str, &str)) -> String {
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n")
+}
+
 /// Renders the metrics of tenants' storage. Names of tenants and namespaces need no escaping.
 pub(crate) fn render_storage(own: &StorageReport, quotas: &[(String, StorageItem)]) -> String {
-    let head = |(kind, name, help)| format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
     let line = |name: &str, tenant: &str, namespace: &str, value: f64| {
         format!("{name}{{tenant=\"{tenant}\",namespace=\"{namespace}\"}} {value}\n")
     };
@@ -306,6 +347,7 @@ pub(crate) fn as_gauge(value: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::operations::groups::queue_metrics::QueueMetrics;
 
     #[test]
     fn every_metric_of_the_catalogue_is_rendered_and_no_other() {
@@ -339,8 +381,9 @@ mod tests {
         ] {
             gauge.set(0.0);
         }
-        let text =
-            metrics.render(BTreeMap::new()) + &render_storage(&StorageReport::default(), &[]);
+        let text = metrics.render(BTreeMap::new())
+            + &render_storage(&StorageReport::default(), &[])
+            + &QueueMetrics::default().render(felix_model::TimeMs::ZERO);
         let shown: Vec<&str> = text
             .lines()
             .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())

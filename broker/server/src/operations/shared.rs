@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::catalogue::Names;
 use super::fair_queue::FairQueue;
 use super::forward::Tunnels;
+use super::groups::queue_metrics::QueueMetrics;
 use super::quotas::{Exceeded, Quotas, TenantUse};
 use super::storage::Storage;
 use super::subscribe::subscriptions::Subscriptions;
@@ -38,6 +39,7 @@ const IS_RESTORING: &str = "is not restored yet; if its restore was interrupted,
 pub(crate) struct BrokerContext {
     pub(crate) config: Config,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) queue_metrics: QueueMetrics,
     pub(crate) names: Names,
     pub(crate) shards: Arc<Streams>,
     pub(crate) caches: Arc<Caches>,

@@ -80,6 +80,7 @@ async fn metrics(State(shared): State<Arc<BrokerContext>>) -> Response {
     let text = shared
         .metrics
         .render(crate::operations::groups::lags(&shared))
+        + &shared.queue_metrics.render(crate::clock::now())
         + &render_storage(
             &own.shortened(&shared.names.catalogue()),
             &shared.storage_quotas(),

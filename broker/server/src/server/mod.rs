@@ -49,6 +49,7 @@ use crate::metrics::Metrics;
 use crate::operations::catalogue::Names;
 use crate::operations::fair_queue::FairQueue;
 use crate::operations::groups::limits;
+use crate::operations::groups::queue_metrics::QueueMetrics;
 use crate::operations::quotas::{self, Quotas};
 use crate::operations::shared::BrokerContext;
 use crate::operations::subscribe::subscriptions::Subscriptions;
@@ -185,6 +186,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         draining: AtomicBool::new(false),
         config,
         metrics,
+        queue_metrics: QueueMetrics::default(),
         names: Names::new(follower),
     });
     quotas::apply_to_streams(&shared);

@@ -61,7 +61,7 @@ pub struct Pub {
 }
 
 /// Parses `--at`. The usual error would suggest times in the past.
-fn due_time(text: &str) -> Result<i64, &'static str> {
+pub(super) fn due_time(text: &str) -> Result<i64, &'static str> {
     crate::parse::time(text)
         .map_err(|_| "write 2026-11-30T09:15Z or 'tomorrow 21:00', or give a delay with --in 2h")
 }

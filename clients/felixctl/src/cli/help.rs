@@ -31,7 +31,7 @@ const TASKS: [(&str, &str); 6] = [
     ),
     (
         "for jobs, caches and counters",
-        "group schedule cache counter",
+        "queue group schedule cache counter",
     ),
     (
         "for operators",

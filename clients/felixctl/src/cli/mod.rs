@@ -15,6 +15,7 @@ mod host;
 mod identity;
 mod jobs;
 mod operate;
+mod queue;
 mod readings;
 mod restore;
 mod spelling;
@@ -52,6 +53,7 @@ pub use operate::{
 pub use help::with_short_help;
 pub use history::HistoryCommand;
 pub use host::{ClusterCommand, HostDir, NewHost, ProgramArgs};
+pub use queue::{QueueAdd, QueueCommand, QueueCreate, QueueJobName, QueueJobs};
 pub use readings::{
     CacheKeys, CachePut, CacheWatch, Commit, CounterCommand, KeyRange, ScheduleCommand,
     StateCommand, ValueSource,
@@ -172,6 +174,9 @@ pub enum Command {
     /// Add to counters, and read, list and delete them
     #[command(subcommand)]
     Counter(CounterCommand),
+    /// Create and list queues; add, inspect, cancel and retry their jobs
+    #[command(subcommand)]
+    Queue(QueueCommand),
     /// Work with consumer groups
     #[command(subcommand)]
     Group(GroupCommand),

@@ -20,7 +20,7 @@ pub(crate) struct Collection {
 }
 
 impl Collection {
-    /// Opens the collection of one `kind`: `stream`, `cache` or `template`.
+    /// Opens the collection of one `kind`: `stream`, `cache` or `template`. The kind `queue` only lists names.
     pub(crate) async fn open(
         app: &App,
         settings: &Settings,
@@ -60,6 +60,13 @@ impl Collection {
                 .streams()
                 .await?
                 .iter()
+                .map(|it| it.stream.to_string())
+                .collect(),
+            "queue" => self
+                .streams()
+                .await?
+                .iter()
+                .filter(|it| it.queue.is_some())
                 .map(|it| it.stream.to_string())
                 .collect(),
             "cache" => self

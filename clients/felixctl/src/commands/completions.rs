@@ -1,4 +1,4 @@
-//! `completions`: scripts for shells, and the stream and cache names that those scripts ask for.
+//! `completions`: scripts for shells, and the stream, cache and queue names that those scripts ask for.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub(super) async fn names(app: &App, words: &[String]) -> Result<(), Failure> {
             .is_some_and(|mut raw| raw.any(|it| it == CURSOR))
     };
     let (Some(kind), Ok(global)) = (
-        ["stream", "cache"].into_iter().find(at_cursor),
+        ["stream", "cache", "queue"].into_iter().find(at_cursor),
         Global::from_arg_matches(&matches),
     ) else {
         return Ok(());

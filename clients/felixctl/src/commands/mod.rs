@@ -26,6 +26,7 @@ mod namespace;
 mod partial;
 mod publish;
 mod purge;
+mod queue;
 mod replication;
 mod restore;
 mod restore_one;
@@ -110,6 +111,7 @@ impl App {
             Command::Namespace(command) => namespace::run(self, command).await,
             Command::Cache(command) => cache::run(self, command).await,
             Command::Counter(command) => counter::run(self, &command).await,
+            Command::Queue(command) => Box::pin(queue::run(self, &command)).await,
             Command::Group(command) => group::run(self, command).await,
             Command::Commit(command) => commit::run(self, &command).await,
             Command::State(command) => commit::state(self, &command).await,

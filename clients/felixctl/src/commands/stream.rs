@@ -5,6 +5,7 @@ mod losses;
 mod row;
 
 use std::slice;
+use std::time::Duration;
 
 use felix_meta::StreamRecord;
 use felix_model::Routing;
@@ -20,6 +21,7 @@ use crate::cli::{StreamCommand, StreamCreate, StreamSet};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::{Report, counted};
+use crate::parse::{show_duration, show_size};
 
 /// A smaller retention size probably lacks its unit.
 const RETENTION_BYTES_PLAUSIBLE: u64 = 64 << 10;
@@ -213,8 +215,31 @@ impl Streams<'_> {
                 .output
                 .warn("local retention has no effect until you turn on --history");
         }
+        if set.retention_age.is_some() || set.retention_size.is_some() {
+            warn_of_queue_retention(self.app, &changed);
+        }
         self.warn_of_odd_retention(&changed);
         self.show(&changed, Contents::default(), false)
+    }
+}
+
+/// Says how a queue's retention limits differ from those of other streams.
+pub(super) fn warn_of_queue_retention(app: &App, stream: &StreamRecord) {
+    let Some(queue) = &stream.queue else {
+        return;
+    };
+    if let Some(seconds) = stream.retention.max_age_seconds {
+        let age = show_duration(Duration::from_secs(seconds));
+        let keep = show_duration(Duration::from_millis(queue.keep_ms));
+        app.output.warn(&format!(
+            "a queue deletes only finished jobs: {keep} after their end, and once their records are {age} old"
+        ));
+    }
+    if let Some(bytes) = stream.retention.max_size_bytes {
+        app.output.warn(&format!(
+            "a shard of a queue refuses new jobs while its unfinished and recent ones take more than {}",
+            show_size(bytes)
+        ));
     }
 }
 

@@ -18,6 +18,7 @@ mod notices;
 mod people;
 mod providers;
 mod publishing;
+mod queues;
 mod readings;
 mod records;
 mod shell;

@@ -51,29 +51,27 @@ const CHANGED_FIELDS: &[Field] = &[Field::plain("job"), Field::plain("state")];
 
 /// Whether a group hands out jobs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Switch {
+pub(in crate::commands) enum Switch {
     Pause,
     Resume,
+}
+
+impl Switch {
+    pub(in crate::commands) fn word(self) -> &'static str {
+        match self {
+            Self::Pause => "paused",
+            Self::Resume => "resumed",
+        }
+    }
 }
 
 pub(super) async fn switch(app: &App, of: &WholeGroup, to: Switch) -> Result<(), Failure> {
     row! { struct Row<'a> { group: &'a str, paused: bool } }
     let open = Open::new(app).await?;
     let group = known_group(app, &open, of).await?;
-    let (word, switched) = match to {
-        Switch::Pause => ("paused", group.pause().await),
-        Switch::Resume => ("resumed", group.resume().await),
-    };
+    let switched = switch_group(&group, to).await;
     open.client.close().await;
-    switched.map_err(|failed| {
-        let failure = Failure::from(failed);
-        if matches!(failure.exit, Exit::Unavailable | Exit::OutcomeUnknown) {
-            return failure.with_hint(format!(
-                "only some shards may be {word}; repeat the command"
-            ));
-        }
-        failure
-    })?;
+    switched?;
     if app.output.is_json() {
         let row = Row {
             group: &of.group,
@@ -81,7 +79,21 @@ pub(super) async fn switch(app: &App, of: &WholeGroup, to: Switch) -> Result<(),
         };
         return Ok(app.output.one("felixctl.group.paused/1", &row)?);
     }
-    Ok(app.output.say(&format!("{word} {}", of.group))?)
+    Ok(app.output.say(&format!("{} {}", to.word(), of.group))?)
+}
+
+pub(in crate::commands) async fn switch_group(group: &Group, to: Switch) -> Result<(), Failure> {
+    let switched = match to {
+        Switch::Pause => group.pause().await,
+        Switch::Resume => group.resume().await,
+    };
+    match switched.map_err(Failure::from) {
+        Err(failure) if is_outage(&failure) => Err(failure.with_hint(format!(
+            "only some shards may be {}; repeat the command",
+            to.word()
+        ))),
+        switched => switched,
+    }
 }
 
 pub(super) async fn run(app: &App, command: JobsCommand) -> Result<(), Failure> {
@@ -201,11 +213,15 @@ async fn status(app: &App, open: &Open, of: &WholeGroup, job: JobAddress) -> Res
     }
     app.output
         .one("felixctl.group.jobs.status/1", &job_row(&job))?;
-    if app.output.is_json() {
-        return Ok(());
-    }
-    // The error is the last field, so the rest of a stack trace follows its first line.
-    for line in job.error.iter().flat_map(|error| error.lines()).skip(1) {
+    say_rest_of_error(app, job.error.as_deref())
+}
+
+/// Prints the rest of a stack trace below a report whose last field is the error's first line.
+pub(in crate::commands) fn say_rest_of_error(
+    app: &App,
+    error: Option<&str>,
+) -> Result<(), Failure> {
+    for line in error.unwrap_or_default().lines().skip(1) {
         app.output
             .say(&format!("  {}", escape_line(line.as_bytes())))?;
     }
@@ -303,7 +319,7 @@ fn job_row(job: &JobStatus) -> JobRow<'_> {
     }
 }
 
-fn first_line(error: &Value) -> String {
+pub(in crate::commands) fn first_line(error: &Value) -> String {
     let line = error.as_str().and_then(|error| error.lines().next());
     line.unwrap_or("-").to_owned()
 }

@@ -19,7 +19,7 @@ use felix_client::{
 };
 use felix_model::close_matches;
 
-use self::jobs::Switch;
+pub(super) use self::jobs::{Switch, first_line, say_rest_of_error, switch_group};
 use self::removals::Removals;
 use super::connect::connect;
 use super::held::{HiddenOffsets, note_markers};

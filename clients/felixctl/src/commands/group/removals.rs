@@ -14,7 +14,7 @@ pub(super) struct Removals<'a> {
     client: &'a Client,
     stream: &'a str,
     /// Whether to keep asking the broker about gaps. Cleared after a `forbidden` error, because a token that is limited
-    /// to one group may lack the right to read the stream.
+    /// to one group may lack the right to read the stream, and for a queue.
     may_ask: bool,
     /// The newest incarnation of the stream that was seen; 0 if none was.
     incarnation: u64,
@@ -48,6 +48,14 @@ impl<'a> Removals<'a> {
         self.incarnation = self.incarnation.max(incarnation);
     }
 
+    /// A queue removes only the records that every group has finished.
+    async fn is_queue(&self) -> bool {
+        let streams = self.client.list_streams().await.unwrap_or_default();
+        streams
+            .iter()
+            .any(|it| it.name == self.stream && it.queue.is_some())
+    }
+
     /// Warns if retention removed records just before this batch. Only the batch's first gap is checked, because
     /// retention always removes the oldest records.
     pub(super) async fn report(&mut self, records: impl IntoIterator<Item = &GroupRecord>) {
@@ -69,6 +77,7 @@ impl<'a> Removals<'a> {
         };
         let page = self.client.stream_read(self.stream, shard, from, nothing);
         match page.await {
+            Err(ReadFailed::TooOld { .. }) if self.is_queue().await => self.may_ask = false,
             Err(ReadFailed::TooOld { oldest, .. }) => {
                 let lost = match oldest.min(record.offset).saturating_sub(from) {
                     RESTORED_OFFSET_MIN.. => "an unknown number of records".into(),

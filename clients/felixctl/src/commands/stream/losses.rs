@@ -1,6 +1,6 @@
 //! Finds the records that a change of a stream's settings would delete.
 
-use felix_meta::{Cleanup, Retention, StreamRecord};
+use felix_meta::{Cleanup, QueueSettings, Retention, StreamRecord};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -10,6 +10,9 @@ use crate::parse::show_size;
 /// Describes what the stream loses by the request `body` of `stream set`. Returns `None` if it loses nothing.
 pub(super) fn of_change(stream: &StreamRecord, body: &Value) -> Option<String> {
     let retention: Retention = field(body, "retention").unwrap_or(stream.retention);
+    if let Some(queue) = &stream.queue {
+        return of_queue(stream, queue, retention);
+    }
     let cleanup: Cleanup = field(body, "cleanup").unwrap_or(stream.cleanup);
     // Retention does not apply to a stream that is only compacted.
     let applied = |retention, cleanup| match cleanup {
@@ -18,8 +21,6 @@ pub(super) fn of_change(stream: &StreamRecord, body: &Value) -> Option<String> {
     };
     let before = applied(stream.retention, stream.cleanup);
     let after = applied(retention, cleanup);
-    let lowered =
-        |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
     let starts_compaction = stream.cleanup == Cleanup::Delete && cleanup != Cleanup::Delete;
     let covers_commits = field(body, "retention_covers_commits") == Some(true)
         && !stream.retention_covers_commits
@@ -50,6 +51,23 @@ pub(super) fn of_change(stream: &StreamRecord, body: &Value) -> Option<String> {
     let losses: Vec<String> = losses.into_iter().flatten().collect();
     let name = &stream.stream;
     (!losses.is_empty()).then(|| format!("from stream {name} {}", losses.join(", and ")))
+}
+
+/// A queue loses only finished jobs. The control plane refuses to compact it, or to move it into memory.
+fn of_queue(stream: &StreamRecord, queue: &QueueSettings, after: Retention) -> Option<String> {
+    let before = stream.retention;
+    let removes_all =
+        |limits: Retention| queue.removes_finished && limits.max_age_seconds.is_none();
+    let removes_more = removes_all(after)
+        || lowered(before.max_age_seconds, after.max_age_seconds).is_some()
+        || lowered(before.max_size_bytes, after.max_size_bytes).is_some();
+    let name = &stream.stream;
+    (removes_more && !removes_all(before))
+        .then(|| format!("from queue {name} old records of finished jobs, but no unfinished job"))
+}
+
+fn lowered(old: Option<u64>, new: Option<u64>) -> Option<u64> {
+    new.filter(|new| old.is_none_or(|old| *new < old))
 }
 
 fn field<T: DeserializeOwned>(body: &Value, name: &str) -> Option<T> {

@@ -27,6 +27,7 @@ pub(super) const LIST_FIELDS: &[Field] = &[
     Field::shown("retention_age_seconds", show_seconds).wide(),
     Field::shown("retention_bytes", show_bytes).wide(),
     Field::plain("routing").wide(),
+    Field::plain("queue"),
 ];
 
 pub(super) const INFO_FIELDS: &[Field] = &[
@@ -56,6 +57,10 @@ pub(super) const INFO_FIELDS: &[Field] = &[
     Field::plain("cleanup"),
     Field::plain("timestamps"),
     Field::shown("max_record_bytes", show_bytes),
+    Field::plain("queue"),
+    Field::plain("queue_group"),
+    Field::plain("queue_keep_ms"),
+    Field::plain("queue_removes_finished"),
     Field::plain("region"),
     Field::plain("incarnation"),
     Field::plain("acknowledged_means"),
@@ -88,6 +93,10 @@ pub(super) struct Row<'a> {
     /// Released as null for the default.
     timestamps: Option<Timestamps>,
     max_record_bytes: u32,
+    queue: bool,
+    queue_group: Option<&'a str>,
+    queue_keep_ms: Option<u64>,
+    queue_removes_finished: Option<bool>,
     region: Option<&'a str>,
     incarnation: u64,
     acknowledged_means: String,
@@ -96,6 +105,7 @@ pub(super) struct Row<'a> {
 impl<'a> Row<'a> {
     pub(super) fn of(stream: &'a StreamRecord, contents: Contents) -> Self {
         let local = stream.history.then_some(stream.local_retention);
+        let queue = stream.queue.as_ref();
         Self {
             stream: stream.stream.as_str(),
             tenant_id: stream.tenant_id.as_str(),
@@ -122,6 +132,10 @@ impl<'a> Row<'a> {
             cleanup: stream.cleanup,
             timestamps: Some(stream.timestamps).filter(|it| *it != Timestamps::default()),
             max_record_bytes: stream.max_record_bytes,
+            queue: queue.is_some(),
+            queue_group: queue.map(|it| it.group.as_str()),
+            queue_keep_ms: queue.map(|it| it.keep_ms),
+            queue_removes_finished: queue.map(|it| it.removes_finished),
             region: stream.region.as_deref(),
             incarnation: stream.incarnation.0,
             acknowledged_means: acknowledged_means(stream),
