@@ -10,7 +10,7 @@ use super::io::{LogKind, RecordToRead};
 use super::limits;
 use super::log::Change;
 use super::ranges::Run;
-use super::request::{DeadLetterSelection, DeadLetterView, GroupReply, Ticket};
+use super::request::{DeadLetterSelection, DeadLetterView, GroupRefused, GroupReply, Ticket};
 
 impl Group {
     pub(super) fn list_dead_letters(
@@ -72,6 +72,10 @@ impl Group {
     /// Queues dead letters for redelivery, with their attempts reset.
     pub(super) fn redrive(&mut self, core: &mut Core, ticket: Ticket, which: &DeadLetterSelection) {
         let (runs, missing) = self.choose(core, which);
+        let mut offsets = runs.iter().copied().flat_map(Run::offsets);
+        if offsets.any(|offset| core.queue.is_replacing(offset)) {
+            return core.answer(ticket, GroupReply::Refused(GroupRefused::Reserved));
+        }
         if !runs.is_empty() {
             let fresh: Vec<u64> = runs
                 .iter()

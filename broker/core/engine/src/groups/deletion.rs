@@ -34,6 +34,7 @@ impl Groups {
         if self.core.queue.is_group(&name) {
             return self.refuse(ticket, GroupRefused::QueueGroup);
         }
+        let was_tracked = self.core.queue.table.tracks(&name);
         let mut existed = false;
         if let Some(id) = self.names.remove(&name)
             && let Some(mut group) = self.groups.remove(&id)
@@ -54,6 +55,9 @@ impl Groups {
             }
             group.refuse_waiting(core, GroupRefused::Deleted);
             group.resume_deferred(core);
+        }
+        if was_tracked {
+            self.note_all_ends();
         }
         if self.deletions.len() >= limits::GROUPS_MAX {
             let oldest = self.deletions.values().map(|it| it.known_at).min();

@@ -154,6 +154,9 @@ pub const REFILL_RECORDS: usize = 1_000;
 /// halves the number.
 pub const SUSPECTS_MAX: usize = 4;
 
+/// While a suspect waits for an idle worker, another busy one is asked to drain itself this often, in milliseconds.
+pub const DRAIN_PAUSE_MS: u64 = 5_000;
+
 /// How long workers have to renew their claims after a restart, in milliseconds. Applies to shared groups and to groups
 /// with a limit on running jobs. The time is long enough for a client's idle timeout plus one interval between
 /// renewals.

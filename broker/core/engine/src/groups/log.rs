@@ -468,7 +468,7 @@ impl Change {
         }
     }
 
-    fn decode(kind: u8, fields: &mut Fields) -> Option<Self> {
+    pub(super) fn decode(kind: u8, fields: &mut Fields) -> Option<Self> {
         Some(match kind {
             kind::DELIVERED => Self::Delivered {
                 next: fields.number()?,

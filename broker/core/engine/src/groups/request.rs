@@ -281,6 +281,8 @@ pub struct Poll {
     pub visibility_ms: u64,
     /// Whether to first take over the claims that this member holds on older connections.
     pub reclaim: bool,
+    /// Whether the worker has jobs, perhaps of other shards or groups. It may then be asked to finish them first.
+    pub is_busy: bool,
     /// How long ago the worker joined, or 0. The poll is refused if the group was deleted since then.
     pub worker_age_ms: u64,
     /// The size limit of the answer, which the first record may exceed. It is capped at [`limits::POLL_BYTES_MAX`], and
@@ -392,6 +394,8 @@ pub enum SeekTo {
 pub enum GroupReply {
     /// The records of a poll. Empty if none arrived in time.
     Records(Vec<Delivery>),
+    /// A busy worker gets no record, and should finish its jobs and ask again, because a job must run alone.
+    Drain,
     /// The results of a settlement, in the order of its items.
     Settled(Vec<Result<Outcome, SettleRefused>>),
     /// A page of dead letters, in offset order.
@@ -486,6 +490,8 @@ pub struct Delivery {
     /// How many offsets directly below this record hold no record. Set only when the record is delivered for the first
     /// time.
     pub skipped_before: u64,
+    /// Whether the worker should take no other job until this one has ended.
+    pub is_alone: bool,
 }
 
 /// A dead letter in a listing.

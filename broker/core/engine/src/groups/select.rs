@@ -134,6 +134,7 @@ impl Group {
                 record,
                 attempts: 1,
                 skipped_before: hole + std::mem::take(&mut self.skipped),
+                is_alone: false,
             });
         }
         if !keys.is_empty() || !backlog.is_empty() {

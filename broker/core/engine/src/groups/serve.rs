@@ -32,6 +32,10 @@ impl Group {
         } else {
             Vec::new()
         };
+        if reclaimed.is_empty() && self.must_drain(core, &waiting) {
+            core.polls.remove(&ticket);
+            return core.answer(ticket, GroupReply::Drain);
+        }
         let wait = match waiting.poll.wait_ms.min(limits::WAIT_MS_MAX) {
             0 => limits::FETCH_MS_MAX,
             ms => ms,
@@ -366,8 +370,10 @@ impl Group {
             self.commit(core, &Change::Redelivered(again));
         }
         for (record, attempts) in old {
+            self.suspects.note_delivery(record.offset.0);
             offsets.push(record.offset.0);
             deliveries.push(Delivery {
+                is_alone: self.suspects.rule(record.offset.0) == Some(Isolation::Alone),
                 record,
                 attempts: attempts + 1,
                 skipped_before: 0,

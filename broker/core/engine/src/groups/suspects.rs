@@ -2,12 +2,15 @@
 //!
 //! A record is a *suspect* while its latest attempts ended without an answer. From the second such attempt on, a
 //! worker gets only a few suspects at a time. A suspect's last attempt runs alone. If every worker is busy then, one of
-//! them is *drained*: it gets no records until it has settled those that it has.
+//! them is *drained*: it gets no records until it has settled those that it has. A worker says if it has jobs of
+//! other shards, and is then asked to drain itself.
 //!
 //! Nothing here is stored. A new leader suspects every record whose attempt it finds unanswered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use felix_model::TimeMs;
 
 use super::core::{Core, Lease, Reading, WaitingPoll};
 use super::fold::{Open, Phase};
@@ -96,6 +99,8 @@ pub(super) struct Suspects {
     /// The rule for each suspect's next or running attempt.
     rules: BTreeMap<u64, Isolation>,
     drained: Option<Worker>,
+    /// No further worker is asked to drain itself before this time.
+    next_drain: TimeMs,
 }
 
 impl Suspects {
@@ -108,6 +113,13 @@ impl Suspects {
             Some(rule) => self.rules.insert(offset, rule),
             None => self.rules.remove(&offset),
         };
+    }
+
+    /// Once a worker has taken a suspect that runs alone, the next one need not wait to ask for a worker.
+    pub(super) fn note_delivery(&mut self, offset: u64) {
+        if self.rule(offset) == Some(Isolation::Alone) {
+            self.next_drain = TimeMs::ZERO;
+        }
     }
 
     /// Whether a worker may get any record at all.
@@ -144,6 +156,18 @@ impl Group {
         found.map(|(offset, _)| *offset)
     }
 
+    /// Whether to ask a poll's worker to drain itself. Few are asked, so that the others go on working.
+    pub(super) fn must_drain(&mut self, core: &Core, waiting: &WaitingPoll) -> bool {
+        let must_drain = waiting.poll.is_busy
+            && core.now() >= self.suspects.next_drain
+            && self.first_to_run_alone().is_some()
+            && self.allowance(core) > 0;
+        if must_drain {
+            self.suspects.next_drain = core.now().plus(limits::DRAIN_PAUSE_MS);
+        }
+        must_drain
+    }
+
     /// Moves the poll to serve next to the front of the queue, and returns its worker's load. Returns `None` if no
     /// waiting worker may get a record.
     pub(super) fn choose_poll(&mut self, core: &Core) -> Option<Load> {
@@ -163,7 +187,8 @@ impl Group {
         let polls = self.waiting.iter().enumerate();
         let mut servable = polls.filter_map(|(place, waiting)| {
             let worker = Worker::of(&waiting.poll.holder);
-            let load = loads.get(&worker).copied().unwrap_or_default();
+            let mut load = loads.get(&worker).copied().unwrap_or_default();
+            load.is_busy |= waiting.poll.is_busy;
             let may_serve = self.suspects.may_serve(&worker, load);
             may_serve.then_some((place, waiting.mode, load))
         });
@@ -181,7 +206,8 @@ impl Group {
             return Some(Load::default());
         }
         let worker = Worker::of(&waiting.poll.holder);
-        let load = self.loads(core).remove(&worker).unwrap_or_default();
+        let mut load = self.loads(core).remove(&worker).unwrap_or_default();
+        load.is_busy |= waiting.poll.is_busy;
         self.suspects.may_serve(&worker, load).then_some(load)
     }
 

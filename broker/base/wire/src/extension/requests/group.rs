@@ -72,6 +72,9 @@ layout! {
         records: List<Claimed>,
         /// The stream's incarnation. Sent only with the `incarnations` extension.
         incarnation: Option<u64> = 0x0001,
+        /// A job must run alone, because it may have killed a worker. The worker claims nothing more until all its jobs
+        /// are settled, and then asks this shard first. Sent only if the claim has `isolates`.
+        alone: bool = 0x0002,
     }
 }
 

@@ -157,6 +157,10 @@ layout! {
         sequential: bool = 0x0002,
         /// How long ago the worker joined, in milliseconds. If the group was deleted since, the call is refused.
         worker_age_ms: Option<u64> = 0x0004,
+        /// Declares that the worker follows the reply's `alone`.
+        isolates: bool = 0x0008,
+        /// With `isolates`, says that the worker has unsettled jobs, perhaps of other shards or groups.
+        busy: bool = 0x0010,
     }
 }
 

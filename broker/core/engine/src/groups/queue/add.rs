@@ -57,13 +57,22 @@ impl Groups {
     fn must_wait(&self, add: &Add) -> bool {
         let queue = &self.core.queue;
         let is_contested = |job: &NewJob| {
-            job.id.as_ref().is_some_and(|id| queue.is_busy(id))
+            (job.id.as_ref()).is_some_and(|id| queue.is_busy(id) || self.is_being_freed(id))
                 || job.key.as_ref().is_some_and(|it| queue.intents.has_key(it))
         };
         self.core.committed() < queue.tracked_at
             || queue.appending_senders.contains(&add.sender)
             || self.schedules.has_immediate_before(add.arrived_at)
             || add.jobs.iter().any(is_contested)
+    }
+
+    /// Whether a crash could still bring back the delayed job that had this id. A new job would then have it too.
+    pub(super) fn is_being_freed(&self, id: &JobId) -> bool {
+        let entry = self.core.queue.table.id(id);
+        let cancelled = entry.filter(|it| matches!(it.named, Named::Cancelled { .. }));
+        // The record that cancels the schedule follows that of the id.
+        let end = cancelled.and_then(|it| it.group_log).map_or(0, |at| at + 2);
+        self.core.committed() < end.min(self.core.group_log.end())
     }
 
     fn start_add(&mut self, ticket: Ticket, add: &Add) -> Result<(), GroupRefused> {

@@ -186,6 +186,12 @@ impl Queue {
         !self.table.is_tracking() && self.waits.lookups.is_empty()
     }
 
+    /// Whether a new job is about to get the id of the job at this offset.
+    pub(in crate::groups) fn is_replacing(&self, offset: u64) -> bool {
+        let id = self.table.by_offset.get(&offset);
+        id.is_some_and(|id| self.is_busy(id))
+    }
+
     /// Whether an append or a transaction is about to give this id to a job.
     pub(super) fn is_busy(&self, id: &JobId) -> bool {
         self.appending_ids.contains(id) || self.intents.takes(id)
@@ -260,8 +266,12 @@ impl Groups {
         if states().any(JobState::is_unfinished) {
             return Some(JobState::Waiting);
         }
-        let has_failed =
-            |it| matches!(it, JobState::Dead | JobState::Cancelled | JobState::Expired);
+        let has_failed = |it| {
+            matches!(
+                it,
+                JobState::Dead | JobState::Cancelled | JobState::Expired | JobState::Absent
+            )
+        };
         (!states().any(has_failed)).then_some(JobState::Done)
     }
 

@@ -273,8 +273,13 @@ impl Groups {
         }
         self.core.queue.indexed = end;
         // A crash may have come between the record that finished a job and the one that notes its end.
-        self.for_tracked(|group, core| group.note_ends(core, .., None));
+        self.note_all_ends();
         self.core.plan_upkeep();
+    }
+
+    /// Stores an end for each finished job that lacks one. Its id would otherwise never be forgotten.
+    pub(super) fn note_all_ends(&mut self) {
+        self.for_tracked(|group, core| group.note_ends(core, .., None));
     }
 
     fn for_tracked(&mut self, mut act: impl FnMut(&mut Group, &mut Core)) {

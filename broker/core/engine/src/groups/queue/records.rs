@@ -188,3 +188,101 @@ impl QueueRecord {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::senders::Stamp;
+    use super::*;
+    use crate::golden;
+    use crate::groups::log::Change;
+
+    #[test]
+    fn a_queues_records_keep_their_encoding() {
+        let (at, offset) = (TimeMs(1_000), 7);
+        let mut senders = Senders::default();
+        for (index, offset) in [(0, Some(7)), (1, Some(8)), (2, None)] {
+            let (sender, request) = (u64::MAX, 3);
+            senders.note(
+                Stamp {
+                    sender,
+                    request,
+                    index,
+                },
+                offset,
+                at,
+            );
+        }
+        senders.take_unsaved();
+        let records = vec![
+            QueueRecord::Id(Named::InStream {
+                offset,
+                expires: Some(at),
+            }),
+            QueueRecord::Id(Named::Cancelled {
+                at,
+                schedule: Some(9),
+            }),
+            QueueRecord::Id(Named::Elsewhere { at, shard: 2 }),
+            QueueRecord::Index {
+                keep_ms: 60_000,
+                saved: 9,
+                marks: [(at, offset)].into(),
+                senders,
+            },
+            QueueRecord::Live {
+                groups: vec![GroupName::new("g").unwrap()],
+                records: [3, 4, 1 << 40].into(),
+            },
+        ];
+        let encoded: Vec<u8> = records.iter().flat_map(|it| it.encode().0).collect();
+        golden::check("group-log-queue", &records, &encoded, |bytes| {
+            decode_all(bytes, QueueRecord::decode)
+        });
+    }
+
+    #[test]
+    fn the_changes_to_a_job_keep_their_encoding() {
+        let (offset, attempts, bytes) = (7, 2, Bytes::from_static(b"b"));
+        let ended = |how, copy, result| {
+            Change::Ended(Ended {
+                offset,
+                how,
+                attempts,
+                at: TimeMs(1_000),
+                copy,
+                result,
+            })
+        };
+        let changes = vec![
+            Change::Tracked,
+            ended(Ending::Done, Some(9), Some(Some(bytes.clone()))),
+            ended(Ending::Done, None, Some(None)),
+            ended(Ending::Cancelled, None, None),
+            ended(Ending::Expired, None, None),
+            Change::Progress {
+                offset,
+                attempts,
+                value: bytes.clone(),
+            },
+            Change::Copied {
+                offset,
+                batch: bytes,
+            },
+        ];
+        let mut out = Writer::new();
+        changes.iter().for_each(|it| it.encode(&mut out));
+        golden::check("group-log-job-changes", &changes, &out.0, |bytes| {
+            decode_all(bytes, Change::decode)
+        });
+    }
+
+    /// Decodes records that follow each other. Each begins with the format's version and its kind.
+    fn decode_all<T>(bytes: &[u8], decode: fn(u8, &mut Fields) -> Option<T>) -> Option<Vec<T>> {
+        let (mut fields, mut all) = (Fields(Bytes::copy_from_slice(bytes)), Vec::new());
+        while !fields.is_empty() {
+            let (_, of_kind) = (fields.number()?, fields.number()?);
+            all.push(decode(of_kind.try_into().ok()?, &mut fields)?);
+        }
+        Some(all)
+    }
+}

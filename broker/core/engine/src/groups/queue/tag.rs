@@ -106,3 +106,32 @@ pub(super) fn batch_of<'a>(
     }
     builder.finish()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden;
+    use crate::groups::log::decode_single;
+
+    #[test]
+    fn a_tag_keeps_its_encoding() {
+        let tag = JobTag {
+            owner: "ann".into(),
+            expires: Some(TimeMs(1_000)),
+            stamp: Some(Stamp {
+                sender: u64::MAX,
+                request: 3,
+                index: 2,
+            }),
+            ..JobTag::named(JobId::new(b"id").unwrap())
+        };
+        golden::check("job-tag", &tag, &tag.encode(), |bytes| {
+            let mut builder = BatchBuilder::new(BatchOptions {
+                internal: true,
+                ..BatchOptions::default()
+            });
+            schedule_record(&mut builder, 0, bytes, (None, None), &[]).ok()?;
+            JobTag::of(&decode_single(&builder.finish().ok()?.freeze())?)
+        });
+    }
+}

@@ -378,3 +378,42 @@ fn conflict(message: String) -> Rejection {
         message,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden;
+
+    #[test]
+    fn intents_keep_their_encoding() {
+        let (id, group) = (JobId::new(b"id").unwrap(), GroupName::new("g").unwrap());
+        let (offset, bytes) = (7, Bytes::from_static(b"b"));
+        let intents = vec![
+            Intent::Add(NewSchedule {
+                id: id.clone(),
+                due: TimeMs(1_000),
+                batch: bytes.clone(),
+            }),
+            Intent::Take {
+                id: id.clone(),
+                target: Some(2),
+            },
+            Intent::Unschedule { id, group_log: 9 },
+            Intent::Cancel {
+                group: group.clone(),
+                offset,
+            },
+            Intent::Finish {
+                group,
+                offset,
+                result: Some(bytes),
+            },
+        ];
+        let mut out = Writer::new();
+        out.number(intents.len() as u64);
+        intents.iter().for_each(|it| it.encode(&mut out));
+        golden::check("group-log-job-intents", &intents, &out.0, |bytes| {
+            Fields(Bytes::copy_from_slice(bytes)).pairs(Intent::decode)
+        });
+    }
+}

@@ -182,17 +182,25 @@ impl Groups {
         is_due
     }
 
+    /// An end that is not committed stays known. A crash could bring its job back after the id's pointer has gone.
     fn forget_jobs(&mut self, since: TimeMs) {
-        let table = &mut self.core.queue.table;
-        while let Some((_, id)) = table.cancelled.first().filter(|it| it.0 <= since).cloned() {
-            table.remove_id(&id);
+        while let Some((at, id)) = self.core.queue.table.cancelled.first().cloned()
+            && at <= since
+            && !self.is_being_freed(&id)
+        {
+            self.core.queue.table.remove_id(&id);
         }
-        for name in table.groups.keys().cloned().collect::<Vec<_>>() {
-            let outcomes = self.core.queue.table.groups.get(&name);
-            let old = outcomes
-                .into_iter()
-                .flat_map(|it| it.ended.range(..=(since, u64::MAX)));
-            let old: Vec<u64> = old.take(limits::FORGOTTEN_MAX).map(|it| it.1).collect();
+        let names: Vec<GroupName> = self.core.queue.table.groups.keys().cloned().collect();
+        for name in names {
+            let table = &self.core.queue.table;
+            let is_committed = |offset: &u64| {
+                let end = table.outcome(&name, *offset).and_then(|it| it.end);
+                end.is_none_or(|end| end.stored.group_log < self.core.committed())
+            };
+            let outcomes = table.groups.get(&name).into_iter();
+            let old = outcomes.flat_map(|it| it.ended.range(..=(since, u64::MAX)));
+            let old = old.map(|(_, offset)| *offset).take_while(is_committed);
+            let old: Vec<u64> = old.take(limits::FORGOTTEN_MAX).collect();
             if old.len() == limits::FORGOTTEN_MAX {
                 self.core.queue.tend_at = Some(self.core.now().plus(1));
             }
