@@ -19,7 +19,7 @@ def test_node_queues_keep_their_promises(dev, project):
 def test_the_job_that_one_language_adds_in_the_guide_runs_in_the_other(dev, python, project):
     commands = {}
     for language, interpreter, suffix in ("python", python, "py"), ("js", "node", "mjs"):
-        for role, program in zip(("work", "add"), programs_of("jobs.md", language), strict=True):
+        for role, program in zip(("work", "add"), programs_of("jobs.md", language)[:2], strict=True):
             (project / f"{role}.{suffix}").write_text(program)
             commands[role, language] = [interpreter, project / f"{role}.{suffix}"]
     for adder, runner in ("python", "js"), ("js", "python"):

@@ -26,7 +26,6 @@ def test_restored_caches_and_groups_accept_transactions_from_younger_coordinator
         subprocess.run([python, "-c", PROGRAM, str(count)], env=cluster.environment, check=True, timeout=PATIENCE)
 
     cluster.create_stream(name="emails")
-    cluster.create_cache(name="emails.jobs")
     cluster.create_cache(name="stock")
     # Each program gets a coordinator by chance, so several are needed to meet the same one again.
     for _ in range(8):
@@ -37,8 +36,7 @@ def test_restored_caches_and_groups_accept_transactions_from_younger_coordinator
     cluster.start_all()
 
     cluster.run("stream", "restore", "emails", "--from", tmp_path / "backup")
-    for cache in "emails.jobs", "stock":
-        cluster.run("cache", "restore", cache, "--from", tmp_path / "backup")
+    cluster.run("cache", "restore", "stock", "--from", tmp_path / "backup")
 
     for _ in range(8):
         sell(1)

@@ -34,6 +34,12 @@ impl Args {
         Ok(self.optional(name)?.unwrap_or_default())
     }
 
+    /// Whether a flag is true. It can still be taken afterwards.
+    pub(crate) fn is_set(&self, name: &str) -> bool {
+        let mut fields = self.0.iter();
+        fields.any(|(field, value)| field == name && *value == Value::Bool(true))
+    }
+
     pub(crate) fn text(&mut self, name: &str) -> Outcome<String> {
         self.required(name)
     }

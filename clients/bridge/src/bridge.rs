@@ -128,7 +128,7 @@ impl Handles {
             return Err(Failure::unknown_call(kind));
         };
         let client = connection.client(&mut args)?;
-        if matches!(kind, "subscription" | "watch") {
+        if matches!(kind, "result" | "subscription" | "watch") {
             crate::time_limit::apply(kind, &mut args, reply)?;
         }
         let closed = connection.closed.clone();
@@ -153,6 +153,15 @@ impl Handles {
                 let producer = client.idempotent_producer(&args.text("stream")?).await?;
                 Ok((Object::Producer(connection, producer), Value::Null))
             }),
+            // The wait has a handle, so that the host can end it with `release`.
+            "result" => {
+                let queue = connection.queues.get(&client, &mut args)?;
+                let waiting = queues::result(queue.job(&args.text("id")?), args.optional("wait")?);
+                self.fill(handle, reply, async move {
+                    let ended = connection.closed.run_until_cancelled(waiting).await;
+                    Ok((Object::Opening, ended.ok_or_else(Failure::closed)??))
+                });
+            }
             "transaction" => {
                 self.insert(
                     handle,
@@ -281,10 +290,13 @@ async fn request(client: Client, known: Queues, name: String, mut args: Args) ->
         Some(("schedule", name)) => Box::pin(keyed::schedule(client, name, args)).await,
         Some(("queue", name)) => queues::call(known.get(&client, &mut args)?, name, args).await,
         Some(("group", name)) => {
-            if let Some(mut queue) = args.optional("queue")? {
-                Box::pin(known.get(&client, &mut queue)?.open()).await?;
-            }
-            groups::call(client, name, args).await
+            let group = match known.find(&client, &mut args)? {
+                Some(queue) => Box::pin(queue.open())
+                    .await
+                    .map(|_| queue.group().clone())?,
+                None => groups::group(&client, &mut args)?,
+            };
+            groups::call(group, name, args).await
         }
         _ => Box::pin(connection::call(client, &name, args)).await,
     }

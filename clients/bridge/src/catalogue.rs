@@ -72,6 +72,11 @@ fn stream(it: StreamDescription) -> Value {
         retention_bytes: it.retention_bytes.map(Value::int),
         compact: it.compact,
         spread_keyless: it.spread_keyless,
+        queue: it.queue.map(|queue| fields! {
+            group: queue.group,
+            keep_ms: Value::int(u64::try_from(queue.keep.as_millis()).unwrap_or(u64::MAX)),
+            removes_finished: queue.removes_finished,
+        }),
     }
 }
 

@@ -47,6 +47,12 @@ impl Failure {
         Self { message, ..self }
     }
 
+    /// Says which item of a list was wrong.
+    pub(crate) fn within(self, list: &str, index: usize) -> Self {
+        let message = format!("{list}[{index}]: {}", self.message);
+        self.with_message(message)
+    }
+
     pub(crate) fn closed() -> Self {
         Self::new("closed", "closed", "the client is closed")
     }
@@ -97,7 +103,8 @@ fn kind(error: &Error) -> &'static str {
         "out_of_bounds" => "out_of_bounds",
         "lock_busy" => "lock_busy",
         "lock_lost" => "lock_lost",
-        "job_dead" | "job_cancelled" | "job_unknown" | "result_missing" => "job_failed",
+        "job_dead" | "job_cancelled" | "job_expired" | "job_unknown" | "result_missing"
+        | "result_unusable" => "job_failed",
         "closed" => "closed",
         "unauthenticated" | "forbidden" | "revoked" | "no_token" => "auth",
         "not_found" => "not_found",

@@ -14,8 +14,7 @@ pub(crate) fn group(client: &Client, args: &mut Args) -> Outcome<Group> {
     Ok(client.group(&args.text("stream")?, &args.text("group")?)?)
 }
 
-pub(crate) async fn call(client: Client, name: &str, mut args: Args) -> Outcome {
-    let group = group(&client, &mut args)?;
+pub(crate) async fn call(group: Group, name: &str, args: Args) -> Outcome {
     match name {
         "poll" => Box::pin(poll(&group, args)).await,
         "ack" | "nack" | "release" | "extend" | "set_aside" => {

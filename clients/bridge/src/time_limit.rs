@@ -9,7 +9,7 @@ use crate::failure::{Failure, Outcome};
 use crate::results::Reply;
 
 /// The calls that change nothing. Any other call that times out has an unknown outcome.
-const READS: [&str; 14] = [
+const READS: [&str; 15] = [
     "cache.entry",
     "cache.get",
     "cache.list",
@@ -17,8 +17,9 @@ const READS: [&str; 14] = [
     "counter.list",
     "entity.state",
     "offset_for_time",
-    "queue.result",
+    "queue.jobs",
     "queue.status",
+    "result",
     "schedule.list",
     "schedule.page",
     "shards",

@@ -2,8 +2,11 @@
 //! commit.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use felix_client::{Claim, Client, Condition, NewJob, Queue, TransactionFailed, Transactions};
+use felix_client::{
+    Claim, Client, Condition, JobHandle, NewJob, Queue, TransactionFailed, Transactions,
+};
 use parking_lot::Mutex;
 
 use crate::args::Args;
@@ -11,7 +14,7 @@ use crate::failure::{Failure, Outcome};
 use crate::groups::{group, origin};
 use crate::keyed::delayed;
 use crate::publish::records;
-use crate::queues::{Queues, new_job};
+use crate::queues::{Queues, active_job, new_job, returned};
 use crate::results::Reply;
 use crate::value::Value;
 
@@ -20,12 +23,42 @@ use crate::value::Value;
 pub(crate) struct Transaction {
     client: Client,
     queues: Queues,
-    /// Adding a job takes calls to the broker. The commit makes them, so that the application need not await the add.
-    jobs: Mutex<Vec<(Queue, NewJob)>>,
+    /// These take calls to the broker. The commit makes them, so that the application need not await them.
+    jobs: Mutex<Vec<JobWrite>>,
     attempt: Mutex<felix_client::Transaction>,
     /// The error of the attempt's first write that failed. It is kept so that the commit fails too, in case the
     /// application did not await the write.
     failure: Mutex<Option<Failure>>,
+}
+
+#[derive(Debug)]
+enum JobWrite {
+    Add(Queue, Box<NewJob>),
+    Cancel(JobHandle),
+}
+
+/// Where a transaction that runs only once keeps its result, and for how long.
+#[derive(Debug)]
+struct Once {
+    cache: Option<String>,
+    key: String,
+    keep: Option<Duration>,
+}
+
+impl Once {
+    fn from_args(args: &mut Args) -> Outcome<Self> {
+        let once = Self {
+            cache: args.optional("once_cache")?,
+            key: args.text("once")?,
+            keep: args.optional("once_keep")?,
+        };
+        if once.keep.is_some_and(|keep| keep.as_millis() == 0) {
+            return Err(Failure::wrong_value(
+                "once_keep must be more than 0".to_owned(),
+            ));
+        }
+        Ok(once)
+    }
 }
 
 /// Takes the arguments `id`, `timeout` and `attempts`.
@@ -82,6 +115,14 @@ impl Transaction {
                 let key = args.text("key")?;
                 reply.spawn(async move { Ok(transaction.counter(&cache, &key).await?.into()) });
             }
+            "once" => {
+                let Once { cache, key, .. } = Once::from_args(&mut args)?;
+                reply.spawn(async move {
+                    Ok(Box::pin(transaction.once(cache.as_deref(), &key))
+                        .await?
+                        .into())
+                });
+            }
             "commit" => reply.spawn(async move {
                 let committed = self.commit(&transaction).await;
                 Ok(self.end(&transaction, committed).await?.into())
@@ -104,8 +145,14 @@ impl Transaction {
         transaction: &felix_client::Transaction,
     ) -> Result<(), TransactionFailed> {
         let jobs = std::mem::take(&mut *self.jobs.lock());
-        for (queue, job) in jobs {
-            if let Err(failed) = Box::pin(transaction.add_job(&queue, job)).await {
+        for write in jobs {
+            let staged = match write {
+                JobWrite::Add(queue, job) => {
+                    Box::pin(transaction.add_job(&queue, *job)).await.map(drop)
+                }
+                JobWrite::Cancel(job) => Box::pin(transaction.cancel_job(&job)).await,
+            };
+            if let Err(failed) = staged {
                 return transaction.check_reads().await.and(Err(failed));
             }
         }
@@ -149,13 +196,23 @@ impl Transaction {
             transaction.schedule(&args.text("stream")?, delayed(args)?)?;
             return Ok(());
         }
-        if name == "add_job" {
-            let job = (self.queues.get(&self.client, &mut args)?, new_job(args)?);
-            self.jobs.lock().push(job);
-            return Ok(());
+        if matches!(name, "add_job" | "cancel_job" | "finish_job") {
+            return self.write_job(transaction, name, args);
+        }
+        if name == "remember" {
+            let Once { cache, key, keep } = Once::from_args(&mut args)?;
+            return Ok(transaction.remember(
+                cache.as_deref(),
+                &key,
+                args.bytes("result")?,
+                keep,
+            )?);
         }
         if name == "ack" {
-            let group = group(&self.client, &mut args)?;
+            let group = match self.queues.find(&self.client, &mut args)? {
+                Some(queue) => queue.group().clone(),
+                None => group(&self.client, &mut args)?,
+            };
             let shard = args.required("shard")?;
             let (offset, attempts) = args.required("claim")?;
             let origin = origin(&mut args)?;
@@ -192,5 +249,25 @@ impl Transaction {
             }
             _ => return Err(Failure::unknown_call(name)),
         }?)
+    }
+
+    fn write_job(
+        &self,
+        transaction: &felix_client::Transaction,
+        name: &str,
+        mut args: Args,
+    ) -> Outcome<()> {
+        let queue = self.queues.get(&self.client, &mut args)?;
+        let write = match name {
+            "add_job" => JobWrite::Add(queue, Box::new(new_job(args)?)),
+            "cancel_job" => JobWrite::Cancel(queue.job(&args.text("id")?)),
+            _ => {
+                let ended = || TransactionFailed::ClaimLost("the worker has ended".to_owned());
+                let job = active_job(&queue, &mut args)?.ok_or_else(ended)?;
+                return Ok(transaction.finish_job(&queue, &job, returned(&mut args)?)?);
+            }
+        };
+        self.jobs.lock().push(write);
+        Ok(())
     }
 }

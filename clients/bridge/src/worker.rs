@@ -10,6 +10,7 @@ use felix_client::{
     ActiveJob, CallFailed, Client, FailedAttempt, GroupRecord, JobFailed, JobFate, JobRunner,
     JobSlot, Queue,
 };
+use futures_util::TryFutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -17,7 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::args::Args;
 use crate::events::{self, Event};
 use crate::failure::{Failure, Outcome};
-use crate::queues::Queues;
+use crate::queues::{Queues, returned};
 use crate::reason::reason;
 use crate::value::{Value, fields, row};
 use crate::{groups, transaction};
@@ -68,13 +69,17 @@ impl Worker {
             events: sender,
             running: Running::default(),
         };
-        let runner = runner(client, queues, args, &host)?;
+        let (runner, to_create) = runner(client, queues, args, &host)?;
         let stop = CancellationToken::new();
-        let stopped = stop.clone().cancelled_owned();
+        let stopped = stop.clone();
         let ended = Arc::new(Mutex::new(None));
         let result = Arc::clone(&ended);
         tokio::spawn(async move {
-            let outcome = Box::pin(runner.run_until(stopped)).await;
+            for queue in to_create {
+                // The handle is shared, and may have seen this queue deleted. The runner reports any failure.
+                drop(stopped.run_until_cancelled(Box::pin(queue.open())).await);
+            }
+            let outcome = Box::pin(runner.run_until(stopped.cancelled_owned())).await;
             *result.lock() = Some(outcome);
             drop(open);
         });
@@ -89,9 +94,11 @@ impl Worker {
 
     /// Waits for events, and returns null once the worker has stopped. Each is `kind, job id, detail`:
     ///
-    /// * `job`: run a handler. The detail is the index of the group, the record, and for a queue the job's id.
+    /// * `job`: run a handler. The detail is the index of the group, the record, for a queue the job's id, and
+    ///   the group's name.
     /// * `stopping`: tell the handler that the grace period has begun.
     /// * `cancel`: tell the handler to stop. The detail says whether its time is up. The job must still be answered.
+    ///   Only a job whose time is up is then reported as `failed`.
     /// * `failed`: log a failure, and call the hook.
     /// * `stuck`: log this message.
     pub(crate) async fn next(&self) -> Outcome {
@@ -114,7 +121,7 @@ impl Worker {
     }
 
     /// Answers job `id`. It has failed if there are `errors`, and then `reject` or `retry_after` may say what follows.
-    /// Otherwise it may have a `result`. With `keeps_slot`, the slot stays taken until [`Self::free`].
+    /// Otherwise it may have a `result` or a `problem`. With `keeps_slot`, the slot stays taken until [`Self::free`].
     pub(crate) fn done(&self, mut args: Args) -> Outcome {
         let id: u64 = args.required("id")?;
         self.host.events.note_alive();
@@ -143,7 +150,14 @@ impl Worker {
     }
 }
 
-fn runner(client: &Client, queues: &Queues, mut args: Args, host: &Host) -> Outcome<JobRunner> {
+/// Also returns the queues that have the option `create`.
+fn runner(
+    client: &Client,
+    queues: &Queues,
+    mut args: Args,
+    host: &Host,
+) -> Outcome<(JobRunner, Vec<Queue>)> {
+    let mut to_create = Vec::new();
     let mut runner = client.worker(&args.text("name")?);
     let served: Vec<Args> = args.required("groups")?;
     let weights: Option<Vec<u32>> = args.optional("weights")?;
@@ -154,19 +168,28 @@ fn runner(client: &Client, queues: &Queues, mut args: Args, host: &Host) -> Outc
     for (index, mut names) in served.into_iter().enumerate() {
         let weight = weights.as_ref().and_then(|it| it.get(index)).copied();
         let host = host.clone();
-        if names.or_default("is_queue")? {
+        // Only a handler that acknowledges its job in a transaction has these options.
+        let mut transactions: Option<Args> = names.optional("transactions")?;
+        if let Some(options) = &mut transactions {
+            runner = runner.watch_transactions(&transaction::options(client, options)?);
+        }
+        let creates = names.is_set("create");
+        if let Some(queue) = queues.find(client, &mut names)? {
+            to_create.extend(creates.then(|| queue.clone()));
             let handler = move |job: ActiveJob| {
                 let id = Queue::id_of(&job);
                 host.clone().handle(index, job, Some(id))
             };
-            runner = runner.serve_queue(&queues.get(client, &mut names)?, weight, handler);
+            runner = match transactions {
+                Some(_) => {
+                    runner.serve_queue_acking(&queue, weight, move |job| handler(job).map_ok(drop))
+                }
+                None => runner.serve_queue(&queue, weight, handler),
+            };
             continue;
         }
         let group = groups::group(client, &mut names)?;
-        let handler = move |job| {
-            let handling = host.clone().handle(index, job, None);
-            async { handling.await.map(drop) }
-        };
+        let handler = move |job| host.clone().handle(index, job, None).map_ok(drop);
         runner = match weight {
             Some(weight) => runner.serve_weighted(&group, weight, handler),
             None => runner.serve(&group, handler),
@@ -175,13 +198,9 @@ fn runner(client: &Client, queues: &Queues, mut args: Args, host: &Host) -> Outc
     runner = runner.concurrency(args.required("concurrency")?);
     runner = args.apply(runner, "visibility", JobRunner::visibility)?;
     runner = args.apply(runner, "grace", JobRunner::grace)?;
-    let mut time_limit = "timeout";
-    if args.or_default("handler_acks")? {
-        // The transactions take `timeout` for their commits.
-        runner = runner.handler_acks(&transaction::options(client, &mut args)?);
-        time_limit = "job_timeout";
-    }
-    runner = args.apply(runner, time_limit, JobRunner::timeout)?;
+    runner = args.apply(runner, "timeout", JobRunner::timeout)?;
+    // A group's transactional worker has this name for the same limit.
+    runner = args.apply(runner, "job_timeout", JobRunner::timeout)?;
     if args.or_default("until_empty")? {
         runner = runner.until_empty();
     }
@@ -194,18 +213,19 @@ fn runner(client: &Client, queues: &Queues, mut args: Args, host: &Host) -> Outc
     let reporter = host.clone();
     let watcher = host.clone();
     let events = host.events.clone();
-    Ok(runner
+    let runner = runner
         .hosted(move |patience| events.clone().probe(patience))
         .on_failure(move |failure| reporter.send("failed", &failure.job, described(failure)))
         .on_stuck(move |job| {
             let message = format!("{job} has not stopped at its time limit, and keeps its slot");
             watcher.send("stuck", job, message.into());
-        }))
+        });
+    Ok((runner, to_create))
 }
 
 fn outcome(mut args: Args) -> Outcome<Handled> {
     let Some(reason) = args.optional("errors")?.map(reason) else {
-        return Ok(Ok(args.optional("result")?));
+        return Ok(Ok(returned(&mut args)?));
     };
     if args.or_default("reject")? {
         return Ok(Err(JobFailed::reject(reason)));
@@ -251,7 +271,11 @@ impl Host {
         };
         self.running.lock().insert(job.id(), held);
         let record = groups::record(GroupRecord::clone(&job));
-        self.send("job", &job, row![Value::int(group as u64), record, id]);
+        self.send(
+            "job",
+            &job,
+            row![Value::int(group as u64), record, id, job.group().name()],
+        );
         let notice = CancelNotice { host: self, job };
         tokio::select! {
             biased;

@@ -5,9 +5,11 @@ import { inspect } from "node:util";
 
 import { refuseReturnedGenerator } from "./callbacks.js";
 import type { Handle } from "./calls.js";
+import type { Args } from "./codec.js";
 import { FelixError } from "./errors.js";
 import { answerFor, type FailedAttempt, RejectJob, RetryJob } from "./failures.js";
-import { encoded, QueueJob } from "./jobs.js";
+import { QueueJob } from "./jobs.js";
+import { encoded } from "./json.js";
 import { withJson } from "./printing.js";
 import { Job, type JobRow } from "./records.js";
 import { processing } from "./tracing.js";
@@ -27,7 +29,7 @@ interface Failed extends Pick<FailedAttempt, "stream" | "group" | "fate"> {
 
 /** @internal */
 export type WorkerEvent =
-  | [kind: "job", id: number, detail: [route: number, record: JobRow, idInQueue: string | null]]
+  | [kind: "job", id: number, detail: [route: number, record: JobRow, idInQueue: string | null, group: string]]
   | [kind: "stopping", id: number, detail: null]
   | [kind: "cancel", id: number, isTimeout: boolean]
   | [kind: "failed", id: number, detail: Failed]
@@ -39,12 +41,15 @@ export interface Mode {
   readonly raiseErrors: boolean | undefined;
 }
 
-function resultOf(returned: unknown): string {
+/** @internal What to store for a handler that has returned. Its work is done, so a bad result does not fail the job. */
+export function resultOf(where: Args, returned: unknown): Args {
+  refuseReturnedGenerator(returned, "handler");
+  if (returned instanceof RejectJob || returned instanceof RetryJob) throw returned;
+  if (returned === undefined || !where.is_queue || where.results === false) return {};
   try {
-    return encoded(returned, "the handler's result");
+    return { result: encoded(returned, "the handler's result") };
   } catch (error) {
-    // Another attempt would repeat the handler's work, and fail in the same way.
-    throw new RejectJob((error as Error).message);
+    return { problem: (error as Error).message };
   }
 }
 
@@ -59,6 +64,7 @@ class Attempt {
     readonly id: number,
     readonly route: Route,
     readonly job: Job,
+    readonly group: string,
   ) {}
 
   /** Making a signal is slow, and most handlers never ask for one. */
@@ -113,15 +119,21 @@ export class Run {
   #dispatch([kind, id, detail]: WorkerEvent): void {
     if (kind === "job") this.#start(id, ...detail);
     else if (kind === "stopping") this.#attempts.get(id)?.stopping.abort();
-    else if (kind === "cancel") this.#attempts.get(id)?.cancel(detail);
+    else if (kind === "cancel") this.#cancel(id, detail);
     else if (kind === "failed") this.#report(id, detail);
     else void this.#log(detail);
   }
 
-  #start(id: number, index: number, row: JobRow, idInQueue: string | null): void {
+  #cancel(id: number, isTimeout: boolean): void {
+    this.#attempts.get(id)?.cancel(isTimeout);
+    // Only an attempt whose time is up is reported as failed.
+    if (!isTimeout) this.#attempts.delete(id);
+  }
+
+  #start(id: number, index: number, row: JobRow, idInQueue: string | null, group: string): void {
     const route = this.routes[index] as Route;
     const job = idInQueue === null ? new Job(row) : new QueueJob(row, idInQueue, this.connection, route.where);
-    const attempt = new Attempt(id, route, job);
+    const attempt = new Attempt(id, route, job, group);
     this.#attempts.set(id, attempt);
     const onError = (error: unknown): void => void this.#log("tracing failed", { error });
     const run = (): void => void processing(attempt, { newTrace: this.options.newTrace, onError }, () => this.#attempt(attempt));
@@ -138,7 +150,7 @@ export class Run {
     try {
       const result = await this.#handle(attempt);
       this.#attempts.delete(id);
-      this.handle.tell("done", { id, keeps_slot, result });
+      this.handle.tell("done", { id, keeps_slot, ...result });
     } catch (error) {
       attempt.thrown = { error };
       this.handle.tell("done", { id, keeps_slot, ...answerFor(error) });
@@ -149,14 +161,11 @@ export class Run {
   }
 
   /** Resolves with the result to store. */
-  async #handle(attempt: Attempt): Promise<string | undefined> {
+  async #handle(attempt: Attempt): Promise<Args> {
     if (attempt.isCancelled) attempt.cancelled.signal.throwIfAborted();
     if (this.mode.hasTimeLimit) this.handle.tellNow("start", { id: attempt.id });
     const { handler, where } = attempt.route;
-    const returned = await handler(attempt.job, attempt.context());
-    refuseReturnedGenerator(returned, "handler");
-    if (returned instanceof RejectJob || returned instanceof RetryJob) throw returned;
-    return returned !== undefined && where.is_queue && where.results !== false ? resultOf(returned) : undefined;
+    return resultOf(where, await handler(attempt.job, attempt.context()));
   }
 
   #report(id: number, { message, stream, group, record, reason, isTimeout, fate, retryIn }: Failed): void {

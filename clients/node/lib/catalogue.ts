@@ -57,6 +57,16 @@ interface Description {
   readonly maxRecordBytes: number;
 }
 
+/** The settings that make a stream a job queue. */
+export interface QueueDescription {
+  /** The group that runs the jobs. */
+  readonly group: string;
+  /** How long a job is known after its end. */
+  readonly keepMs: number;
+  /** Whether the records of finished jobs are removed after `keepMs`. */
+  readonly removesFinished: boolean;
+}
+
 /** A stream and its main settings, as returned by `FelixClient.listStreams`. */
 export interface StreamDescription extends Description {
   /** How long records are kept, or null for no limit. */
@@ -67,6 +77,8 @@ export interface StreamDescription extends Description {
   readonly compact: boolean;
   /** Whether records without a key use every shard. Otherwise they go to shard 0, and keep their order. */
   readonly spreadKeyless: boolean;
+  /** The queue's settings, or null for an ordinary stream. */
+  readonly queue: QueueDescription | null;
 }
 
 /** A cache and its main settings, as returned by `FelixClient.listCaches`. */

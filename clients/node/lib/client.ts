@@ -15,7 +15,7 @@ import { type Handlers, Queue, type QueueHandler, type QueueOptions, routesOf } 
 import { type SubscribeOptions, Subscription } from "./readers.js";
 import { type BatchRecord, type CallOptions, type Integer, itemsOf, type Payload, pairs, type RecordOptions } from "./records.js";
 import { traced } from "./tracing.js";
-import { begin, Transaction, type TransactionOptions, type TransactOptions, transact } from "./transaction.js";
+import { begin, type OnceOptions, Transaction, type TransactionOptions, type TransactOptions, transact } from "./transaction.js";
 import { type Handler, type PriorityOptions, Worker } from "./worker.js";
 
 /** An access token, or a function that returns one. The function is called again before each token expires. */
@@ -294,12 +294,15 @@ export class FelixClient implements AsyncDisposable {
    * After a conflict or a temporary failure it calls `body` again. If the `signal` aborts, nothing is written, unless
    * the commit had already begun.
    */
-  async transact<T>(body: (txn: Transaction) => T | Promise<T>, options: TransactOptions & CallOptions = {}): Promise<T> {
+  async transact<T>(
+    body: (txn: Transaction) => T | Promise<T>,
+    options: TransactOptions & OnceOptions & CallOptions = {},
+  ): Promise<T> {
     requireFunction(body, "the body of a transaction");
     const { signal } = options;
     const unlessAborted = async (txn: Transaction): Promise<T> => {
       signal?.throwIfAborted();
-      const result = await body(txn);
+      const result = await txn.once(options, () => body(txn));
       signal?.throwIfAborted();
       return result;
     };
@@ -323,14 +326,10 @@ export class FelixClient implements AsyncDisposable {
 
   /** Returns the consumer group `name` of a stream. The first poll or worker creates it, at the oldest record. */
   group(stream: string, name: string): Group {
-    return new Group(this.#handle, stream, name);
+    return new Group(this.#handle, { stream, group: name });
   }
 
-  /**
-   * Returns the job queue `name`, without contacting a broker. Pass `create: true` to create it on first use.
-   *
-   * A queue is stored as the stream `name` and the cache `name.jobs`.
-   */
+  /** Returns the job queue `name`, without contacting a broker. Pass `create: true` to create it on first use. */
   queue(name: string, options: QueueOptions = {}): Queue {
     return new Queue(this.#handle, name, options);
   }

@@ -90,7 +90,12 @@ export class LockBusyError extends RefusedError {}
 /** The lock was lost before it was released, so another holder may have worked at the same time. */
 export class LockLostError extends FelixError {}
 
-/** A job will never have a result. The code is `job_dead`, `job_cancelled`, `job_unknown` or `result_missing`. */
+/**
+ * A job will never have a result.
+ *
+ * The code is `job_dead`, `job_cancelled`, `job_expired` or `job_unknown`. For a job that is done, it is `result_missing`,
+ * or `result_unusable` if what the handler returned could not be stored.
+ */
 export class JobFailedError extends FelixError {}
 
 const CLASSES: Readonly<Record<string, typeof FelixError>> = {

@@ -1,11 +1,11 @@
 /** Consumer groups. */
 
-import { requireFunction } from "./callbacks.js";
 import { abortable, type Handle, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
 import { type CallOptions, type From, Job, type JobRow, startOf } from "./records.js";
-import { type Transaction, type TransactOptions, transact } from "./transaction.js";
-import { type Handler, type HandlerContext, type Route, Worker, type WorkerOptions } from "./worker.js";
+import type { TransactOptions } from "./transaction.js";
+import { type TransactionalHandler, transactional } from "./transactional.js";
+import { type Handler, type Route, Worker, type WorkerOptions } from "./worker.js";
 
 /** The options of `Group.poll`. */
 export interface PollOptions extends CallOptions {
@@ -78,15 +78,13 @@ export interface RetryPolicy {
 /** A consumer group, which gives each record of a stream to one of its workers. Get one from `FelixClient.group`. */
 export class Group {
   readonly #handle: Handle;
-  readonly #queue: Args | undefined;
   /** @internal */
   readonly where: Route["where"];
 
-  /** @internal If the group belongs to a `queue`, each call creates that first, if its options say so. */
-  constructor(handle: Handle, stream: string, group: string, queue?: Args) {
+  /** @internal If `where` describes a queue, each call opens that first, and a worker stores results. */
+  constructor(handle: Handle, where: Route["where"]) {
     this.#handle = handle;
-    this.#queue = queue;
-    this.where = { stream, group };
+    this.where = where;
   }
 
   /** @internal */
@@ -105,17 +103,12 @@ export class Group {
    * `timeoutMs` applies to the transaction, as in `FelixClient.transact`. A job's time limit is `jobTimeoutMs`.
    */
   transactionalWorker(
-    handler: (txn: Transaction, job: Job, context: HandlerContext) => unknown,
+    handler: TransactionalHandler<Job>,
     options: WorkerOptions & TransactOptions & { readonly jobTimeoutMs?: number | undefined } = {},
   ): Worker {
-    requireFunction(handler, "handler");
-    const handle: Handler = (job, context) =>
-      transact(this.#handle, options, (txn) => {
-        txn.ack(this, job);
-        return handler(txn, job, context);
-      });
-    const args = { handler_acks: true, id: options.id, job_timeout: seconds(options.jobTimeoutMs) };
-    return new Worker(this.#handle, [{ where: this.where, handler: handle }], options, args);
+    const { id, timeoutMs, attempts, jobTimeoutMs } = options;
+    const route = { where: this.where, handler: transactional(handler, { id, timeoutMs, attempts }) };
+    return new Worker(this.#handle, [route], { ...options, timeoutMs: jobTimeoutMs });
   }
 
   /**
@@ -231,6 +224,6 @@ export class Group {
   }
 
   #call<T>(name: string, args: Args, options?: CallOptions): Promise<T> {
-    return this.#handle.call(`group.${name}`, { ...this.where, queue: this.#queue, ...args }, options?.signal);
+    return this.#handle.call(`group.${name}`, { ...this.where, ...args }, options?.signal);
   }
 }

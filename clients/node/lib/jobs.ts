@@ -1,18 +1,20 @@
 /** The jobs of a queue, as their handlers and their adders see them. */
 
-import type { Handle } from "./calls.js";
+import { Handle, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
-import { textOf } from "./printing.js";
+import { decoded, encoded, encodedData } from "./json.js";
+import type { JobOptions } from "./queue.js";
 import { type CallOptions, Job, type JobRow } from "./records.js";
+import { traced } from "./tracing.js";
 
 /**
  * The stage that a job has reached.
  *
  * A job is `scheduled` until it is due, `waiting` until its first attempt, and then `running`, or `retrying` between
- * attempts. It ends as `done`, `dead` or `cancelled`. It is `unknown` if it never existed, or the queue has forgotten
- * it.
+ * attempts. It ends as `done`, `dead`, `cancelled`, or `expired` if it did not start in time. It is `unknown` if it
+ * never existed, or the queue has forgotten it.
  */
-export type JobState = "scheduled" | "waiting" | "running" | "retrying" | "done" | "dead" | "cancelled" | "unknown";
+export type JobState = "scheduled" | "waiting" | "running" | "retrying" | "done" | "dead" | "cancelled" | "expired" | "unknown";
 
 /** The state and progress of a job, as returned by `JobHandle.status`. */
 export interface JobStatus {
@@ -28,30 +30,40 @@ export interface JobStatus {
   readonly dueMs: number | null;
 }
 
-/** A call cannot be cancelled, so a long wait for a result is made of short ones. */
-const TURN_SECONDS = 5;
+/** A job with its status, as listed by `Queue.jobs`. It has its progress only while it runs. */
+export interface ListedJob extends JobStatus {
+  /** The job's id. `Queue.job` finds the job by it. */
+  readonly id: string;
+  /** What the handler of a job that is done returned, or null. If that could not be stored, `error` says why. */
+  readonly result: unknown;
+}
+
+/** Some of a queue's jobs, as returned by `Queue.jobs`. */
+export interface JobPage {
+  /** The jobs. */
+  readonly jobs: ListedJob[];
+  /** Pass it as `after` to get the next page. It is null on the last. */
+  readonly next: string | null;
+}
+
+type NativeStatus = JobStatus & { readonly progress: Uint8Array | null };
 
 /** @internal */
-export function encoded(value: unknown, name: string): string {
-  let json: string | undefined;
-  try {
-    json = JSON.stringify(value, refuseEmptied);
-  } catch (cause) {
-    throw new TypeError(`${name} must be convertible to JSON: ${cause}`, { cause });
-  }
-  if (json === undefined) throw new TypeError(`${name} must be convertible to JSON, but is of the type ${typeof value}`);
-  return json;
+export type NativePage = [jobs: [id: string, status: NativeStatus, result: Uint8Array | null][], next: string | null];
+
+/** @internal */
+export function jobArgs(data: unknown, { id, key, headers, delayMs, at, expiresMs }: JobOptions, name = "data"): Args {
+  const payload = ArrayBuffer.isView(data) || data instanceof ArrayBuffer ? data : encodedData(data, name);
+  return { payload, id, key, headers: traced(headers), delay: seconds(delayMs), at: seconds(at), expires: seconds(expiresMs) };
 }
 
-/** JSON would store these as `{}`. */
-function refuseEmptied(_key: string, value: unknown): unknown {
-  if (value instanceof Promise) throw new TypeError("it holds a Promise; await that first");
-  if (value instanceof Map || value instanceof Set) throw new TypeError("it holds a Map or a Set; use an object or an array");
-  return value;
+function statusOf(status: NativeStatus): JobStatus {
+  return { ...status, progress: decoded(status.progress) };
 }
 
-function decoded(json: Uint8Array | null): unknown {
-  return json === null ? null : JSON.parse(textOf(json));
+/** @internal */
+export function pageOf([rows, next]: NativePage): JobPage {
+  return { jobs: rows.map(([id, status, result]) => ({ id, ...statusOf(status), result: decoded(result) })), next };
 }
 
 /** A job as a queue's handler receives it. `json()` returns the data that was passed to `Queue.add`. */
@@ -71,8 +83,7 @@ export class QueueJob extends Job {
 
   /** Reports this attempt's progress, as any JSON value. Other programs see it in the job's status. */
   async progress(progress: unknown, options?: CallOptions): Promise<void> {
-    const { origin, shard, offset, attempts } = this;
-    const args = { ...this.#where, origin, shard, offset, attempts, progress: encoded(progress, "progress") };
+    const args = { ...this.#where, ...this.claim, progress: encoded(progress, "progress") };
     await this.#connection.call("queue.progress", args, options?.signal);
   }
 }
@@ -81,42 +92,53 @@ export class QueueJob extends Job {
 export class JobHandle {
   /** The job's id. `Queue.job` finds the job by it. */
   readonly id: string;
+  /** Whether `Queue.add` added this job, and did not find it there. Null for a handle from anywhere else. */
+  readonly added: boolean | null;
   readonly #connection: Handle;
   readonly #args: Args;
 
   /** @internal */
-  constructor(connection: Handle, where: Args, id: string) {
+  constructor(connection: Handle, where: Args, id: string, added: boolean | null) {
     this.id = id;
+    this.added = added;
     this.#connection = connection;
     this.#args = { ...where, id };
   }
 
+  /** @internal The arguments that name this job. */
+  get args(): Args {
+    return this.#args;
+  }
+
   /** Fetches the job's current state, progress and last error. */
   async status(options?: CallOptions): Promise<JobStatus> {
-    type Native = JobStatus & { readonly progress: Uint8Array | null };
-    const status = await this.#connection.call<Native>("queue.status", this.#args, options?.signal);
-    return { ...status, progress: decoded(status.progress) };
+    return statusOf(await this.#connection.call<NativeStatus>("queue.status", this.#args, options?.signal));
   }
 
   /**
    * Waits until the job is done, and resolves with what its handler returned, or with null if it returned nothing.
    *
-   * Throws `JobFailedError` if the job will never have a result. To limit the wait, pass a `signal`.
+   * A bigint comes back as a bigint, and so does another language's integer that a number cannot hold. It throws
+   * `JobFailedError` if the job will never have a result. To limit the wait, pass a `signal`.
    */
   async result(options?: CallOptions): Promise<unknown> {
-    const args = { ...this.#args, wait: TURN_SECONDS };
-    for (;;) {
-      const found = await this.#connection.call<[Uint8Array | null] | null>("queue.result", args, options?.signal);
-      if (found) return decoded(found[0]);
-    }
+    const [wait, args] = [new Handle(), { ...this.#args, connection: this.#connection.id }];
+    const [result] = await wait.open<[Uint8Array | null]>("result", args, options?.signal);
+    wait.release();
+    return decoded(result);
   }
 
   /**
    * Cancels the job, and resolves with whether it is now cancelled.
    *
-   * A handler that is already running is not stopped, but its result is refused.
+   * The `signal` of a handler that is running it aborts within a second, and its result is refused.
    */
   cancel(options?: CallOptions): Promise<boolean> {
     return this.#connection.call("queue.cancel", this.#args, options?.signal);
+  }
+
+  /** Runs a scheduled, retrying or dead job now. Resolves with false for a job in any other state. */
+  retry(options?: CallOptions): Promise<boolean> {
+    return this.#connection.call("queue.retry", this.#args, options?.signal);
   }
 }

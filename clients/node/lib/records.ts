@@ -146,4 +146,9 @@ export class Job extends StoredRecord {
   get origin(): [number, bigint] {
     return this.#origin;
   }
+
+  /** @internal The arguments that name this delivery. */
+  get claim(): object {
+    return { origin: this.#origin, shard: this.shard, claim: [this.offset, this.attempts] };
+  }
 }

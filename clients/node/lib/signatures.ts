@@ -9,16 +9,16 @@ import { type AddOptions, Cache, Counter, type PutOptions, type RecurringOptions
 import { DATE, DURATION, FLAG, FROM, FUNCTION, INTEGER, LIST, NUMBER, OBJECT, PAYLOAD, SIGNAL, TEXT, TIME } from "./kinds.js";
 import type { LockOptions } from "./lock.js";
 import type { PatternOptions } from "./pattern.js";
-import { type JobOptions, Queue, type QueueOptions } from "./queue.js";
+import { type JobListOptions, type JobOptions, type NewJob, Queue, type QueueOptions } from "./queue.js";
 import { Reader, type SubscribeOptions, type WatchOptions } from "./readers.js";
 import type { CallOptions, RecordOptions } from "./records.js";
-import { Transaction, type TransactionOptions, type TransactOptions } from "./transaction.js";
+import { type OnceOptions, Transaction, type TransactionOptions, type TransactOptions } from "./transaction.js";
 import { type PriorityOptions, Worker, type WorkerOptions } from "./worker.js";
 
 const CALL_FIELDS = { signal: SIGNAL };
 const ENVELOPE_FIELDS = { key: PAYLOAD, headers: OBJECT };
 const RECORD_FIELDS = { ...ENVELOPE_FIELDS, ...CALL_FIELDS };
-const JOB_FIELDS = { id: TEXT, delayMs: DURATION, at: TIME, ...ENVELOPE_FIELDS };
+const JOB_FIELDS = { id: TEXT, delayMs: DURATION, at: TIME, expiresMs: DURATION, ...ENVELOPE_FIELDS };
 const READER_FIELDS = { onNotice: FUNCTION, ...CALL_FIELDS };
 const TRANSACTION_FIELDS = { id: TEXT, timeoutMs: DURATION };
 const CATALOGUE_FIELDS = { shards: INTEGER, replication: INTEGER, durable: FLAG, sync: TEXT, maxRecordBytes: INTEGER, ...CALL_FIELDS };
@@ -62,6 +62,17 @@ const BATCH: Check = (value, name, call) => {
   for (const item of value as unknown[]) {
     if (typeof item === "object" && item !== null && "payload" in item) BATCH_RECORD(item, name, call);
     else PAYLOAD(item, `each of ${name}, unless it is { payload },`, call);
+  }
+};
+
+const NEW_JOB = optionsOf<NewJob>({ data: ANY, ...JOB_FIELDS });
+const WITH_DATA = kind("an object such as { data, id }", (value) => Object(value).data !== undefined);
+
+const NEW_JOBS: Check = (value, name, call) => {
+  LIST(value, name, call);
+  for (const [index, item] of (value as unknown[]).entries()) {
+    WITH_DATA(item, `${name}[${index}]`, call);
+    NEW_JOB(item, name, `${call}: ${name}[${index}]`);
   }
 };
 
@@ -109,7 +120,14 @@ checkMethods(FelixClient.prototype, "rejects", {
   },
   transact: {
     body: FUNCTION,
-    options: optionsOf<TransactOptions & CallOptions>({ attempts: INTEGER, ...TRANSACTION_FIELDS, ...CALL_FIELDS }),
+    options: optionsOf<TransactOptions & OnceOptions & CallOptions>({
+      attempts: INTEGER,
+      once: TEXT,
+      onceCache: TEXT,
+      onceKeepMs: DURATION,
+      ...TRANSACTION_FIELDS,
+      ...CALL_FIELDS,
+    }),
   },
   transaction: { options: optionsOf<TransactionOptions>(TRANSACTION_FIELDS) },
 });
@@ -227,16 +245,24 @@ checkMethods(Queue.prototype, "rejects", {
     data: ANY,
     options: optionsOf<JobOptions>({ ...JOB_FIELDS, ...CALL_FIELDS }),
   },
+  addMany: { jobs: NEW_JOBS, options: CALL },
+  jobs: { state: TEXT, options: optionsOf<JobListOptions>({ limit: INTEGER, after: TEXT, ...CALL_FIELDS }) },
 });
 
 checkMethods(Queue.prototype, "throws", {
   job: { id: TEXT },
   worker: { handler: FUNCTION, options: optionsOf<WorkerOptions>(WORKER_FIELDS) },
+  transactionalWorker: { handler: FUNCTION, options: optionsOf({ id: TEXT, ...WORKER_FIELDS }) },
 });
 
 checkMethods(QueueJob.prototype, "rejects", { progress: { progress: ANY, options: CALL } });
 
-checkMethods(JobHandle.prototype, "rejects", { status: { options: CALL }, result: { options: CALL }, cancel: { options: CALL } });
+checkMethods(JobHandle.prototype, "rejects", {
+  status: { options: CALL },
+  result: { options: CALL },
+  cancel: { options: CALL },
+  retry: { options: CALL },
+});
 
 checkMethods(Worker.prototype, "rejects", { runUntilEmpty: { options: optionsOf({ skipDelays: FLAG, raiseErrors: FLAG }) } });
 
@@ -254,6 +280,7 @@ checkMethods(Transaction.prototype, "throws", {
   },
   schedule: { stream: TEXT, at: DATE, payload: PAYLOAD, options: optionsOf({ id: TEXT, ...ENVELOPE_FIELDS }) },
   addJob: { queue: kind("a Queue", (value) => value instanceof Queue), data: ANY, options: optionsOf(JOB_FIELDS) },
+  cancel: { job: kind("a JobHandle", (value) => value instanceof JobHandle) },
   ack: { group: kind("a Group", (value) => value instanceof Group), job: JOB },
   put: { cache: TEXT, key: TEXT, value: PAYLOAD, options: optionsOf({ ttlMs: DURATION }) },
   add: { cache: TEXT, key: TEXT, delta: optional(INTEGER), options: BOUNDED_ADD },

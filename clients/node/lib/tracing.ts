@@ -58,7 +58,8 @@ export function traced(headers: object | undefined): unknown {
 
 /** @internal One attempt at a job. */
 export interface Traceable {
-  readonly route: { readonly where: { readonly stream: string; readonly group: string } };
+  readonly route: { readonly where: { readonly stream: string } };
+  readonly group: string;
   readonly job: Job;
   readonly isCancelled: boolean;
   readonly thrown: { readonly error: unknown } | undefined;
@@ -85,7 +86,7 @@ export async function processing(attempt: Traceable, { newTrace, onError }: Span
   return working ?? work();
 }
 
-function startSpan(api: Api, { job, route }: Traceable, root: boolean | undefined): [Span, Context] {
+function startSpan(api: Api, { job, route, group }: Traceable, root: boolean | undefined): [Span, Context] {
   const headers = Object.entries(job.headers).map(([name, value]) => [name, Buffer.from(value ?? []).toString()]);
   // Start from an empty context, so that a job does not join the trace in which its worker was started.
   const parent = api.propagation.extract(api.ROOT_CONTEXT, Object.fromEntries(headers));
@@ -96,7 +97,7 @@ function startSpan(api: Api, { job, route }: Traceable, root: boolean | undefine
     "messaging.operation.type": "process",
     "messaging.destination.name": route.where.stream,
     "messaging.destination.partition.id": String(job.shard),
-    "messaging.consumer.group.name": route.where.group,
+    "messaging.consumer.group.name": group,
     "messaging.felix.offset": Number(job.offset),
     "messaging.felix.attempt": job.attempts,
   };

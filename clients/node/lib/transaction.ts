@@ -6,7 +6,8 @@ import { Handle, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
 import { RefusedError } from "./errors.js";
 import type { Group } from "./group.js";
-import type { JobHandle } from "./jobs.js";
+import { jobArgs, type JobHandle } from "./jobs.js";
+import { decoded, encoded } from "./json.js";
 import type { Condition } from "./keyed.js";
 import type { JobOptions, Queue } from "./queue.js";
 import type { CallOptions, Integer, Job, Payload, RecordOptions } from "./records.js";
@@ -27,6 +28,19 @@ export interface TransactionOptions {
 export interface TransactOptions extends TransactionOptions {
   /** The most times that the body is called; 20 by default. */
   readonly attempts?: number | undefined;
+}
+
+/** The options with which `FelixClient.transact` runs only once for a key. */
+export interface OnceOptions {
+  /**
+   * A key, such as a request's idempotency key. Only the first call with it that commits has an effect. A repeat resolves
+   * with that call's result, which must be convertible to JSON.
+   */
+  readonly once?: string | undefined;
+  /** The cache that keeps the result. The default is `felix.once`, which is created on first use. */
+  readonly onceCache?: string | undefined;
+  /** How long the result is kept; a day by default. */
+  readonly onceKeepMs?: number | undefined;
 }
 
 /** The options of `Transaction.add`. */
@@ -62,12 +76,12 @@ export class Transaction {
     payload: Payload,
     { key, headers, shard }: Omit<RecordOptions, "signal"> & { readonly shard?: number | undefined } = {},
   ): void {
-    this.#write("publish", { stream, payload, key, headers: traced(headers), shard });
+    this.write("publish", { stream, payload, key, headers: traced(headers), shard });
   }
 
   /** Deletes a key from a compacted stream when the transaction commits. */
   publishTombstone(stream: string, key: Payload): void {
-    this.#write("publish", { stream, key, tombstone: true });
+    this.write("publish", { stream, key, tombstone: true });
   }
 
   /** Schedules a record when the transaction commits, as `Schedule.add` does. Returns the record's id. */
@@ -77,15 +91,20 @@ export class Transaction {
     payload: Payload,
     { id = randomUUID(), key, headers }: Omit<RecordOptions, "signal"> & { readonly id?: string | undefined } = {},
   ): string {
-    this.#write("schedule", { stream, at: seconds(at), payload, id, key, headers: traced(headers) });
+    this.write("schedule", { stream, at: seconds(at), payload, id, key, headers: traced(headers) });
     return id;
   }
 
   /** Adds a job when the transaction commits, as `Queue.add` does. Until then, its status is `unknown`. */
   addJob(queue: Queue, data: unknown, options: Omit<JobOptions, "signal"> = {}): JobHandle {
     const randomId = randomUUID();
-    this.#write("add_job", { ...queue.jobArgs(data, options), random_id: randomId });
+    this.write("add_job", { ...queue.where, ...jobArgs(data, options), random_id: randomId });
     return queue.job(options.id ?? randomId);
+  }
+
+  /** Cancels a job when the transaction commits, unless it has ended by then. */
+  cancel(job: JobHandle): void {
+    this.write("cancel_job", job.args);
   }
 
   /**
@@ -94,7 +113,7 @@ export class Transaction {
    * If the claim on the job has ended by then, the commit fails with the code `claim_lost`.
    */
   ack(group: Group, job: Job): void {
-    this.#write("ack", { ...group.where, origin: job.origin, shard: job.shard, claim: [job.offset, job.attempts] });
+    this.write("ack", { ...group.where, ...job.claim });
   }
 
   /**
@@ -114,24 +133,24 @@ export class Transaction {
 
   /** Sets a key of a cache when the transaction commits. With `ttlMs`, it expires after that time. */
   put(cache: string, key: string, value: Payload, options?: { readonly ttlMs?: number | undefined }): void {
-    this.#write("put", { cache, key, value, ttl: seconds(options?.ttlMs) });
+    this.write("put", { cache, key, value, ttl: seconds(options?.ttlMs) });
   }
 
   /** Deletes a key of a cache when the transaction commits. */
   delete(cache: string, key: string): void {
-    this.#write("delete", { cache, key });
+    this.write("delete", { cache, key });
   }
 
   /** Makes the commit throw `ConflictError` unless the key meets the condition. */
   check(cache: string, key: string, condition: Condition): void {
     const version = condition === "absent" ? null : condition?.version;
     if (version === undefined) throw new TypeError('condition must be "absent" or { version }');
-    this.#write("check", { cache, key, version });
+    this.write("check", { cache, key, version });
   }
 
   /** Adds `delta` to a counter when the transaction commits. */
   add(cache: string, key: string, delta: Integer = 1, options?: TransactionAddOptions): void {
-    this.#write("add", { cache, key, delta, ttl: seconds(options?.ttlMs), min: options?.min, max: options?.max });
+    this.write("add", { cache, key, delta, ttl: seconds(options?.ttlMs), min: options?.min, max: options?.max });
   }
 
   /**
@@ -160,6 +179,22 @@ export class Transaction {
     this.#handle = undefined;
   }
 
+  /** @internal Runs `body` and stores its result, unless a result is stored already. */
+  async once<T>({ once, onceCache, onceKeepMs }: OnceOptions, body: () => T | Promise<T>): Promise<T> {
+    if ((once ?? null) === null) {
+      if ((onceCache ?? onceKeepMs ?? null) === null) return body();
+      throw new TypeError("onceCache and onceKeepMs have no effect without once; pass the request's key");
+    }
+    if (onceKeepMs === 0) throw new RangeError("onceKeepMs must be more than 0");
+    const args = { once, once_cache: onceCache, once_keep: seconds(onceKeepMs) };
+    const first = await this.#open().call<Uint8Array | null>("once", args);
+    if (first !== null) return (first.length === 0 ? undefined : decoded(first)) as T;
+    const result = await body();
+    const json = result === undefined ? "" : encoded(result, "the result of a transaction with once");
+    this.write("remember", { ...args, result: json });
+    return result;
+  }
+
   /** @internal Refuses all further calls. */
   end(): Handle {
     const handle = this.#open();
@@ -172,7 +207,8 @@ export class Transaction {
     throw new RefusedError("transaction_ended", "the transaction has already ended; begin a new one");
   }
 
-  #write(name: string, args: Args): void {
+  /** @internal */
+  write(name: string, args: Args): void {
     this.#open().tell(name, args);
   }
 }

@@ -10,10 +10,11 @@ import type { Args } from "./codec.js";
 import type { FailedAttempt } from "./failures.js";
 import type { Job } from "./records.js";
 import { stopAtSignal } from "./signals.js";
+import { withTransaction } from "./transactional.js";
 
 /** The last argument of a handler, which tells it when to stop. */
 export interface HandlerContext {
-  /** Aborts at the job's time limit, or when the worker is stopping and `graceMs` has passed. */
+  /** Aborts at the job's time limit, when a queue's job is cancelled, or when the worker is stopping and `graceMs` has passed. */
   readonly signal: AbortSignal;
   /** Aborts as soon as the worker is stopping. A `RetryJob` with `afterMs: 0` then gives the job back, uncounted. */
   readonly stopping: AbortSignal;
@@ -59,7 +60,7 @@ export interface PriorityOptions extends WorkerOptions {
 
 /** @internal A group or queue, and the handler of its jobs. */
 export interface Route {
-  readonly where: Args & { readonly stream: string; readonly group: string };
+  readonly where: Args & { readonly stream: string; readonly group: string | undefined };
   readonly handler: Handler;
 }
 
@@ -80,10 +81,10 @@ export class Worker {
       if (options[hook]) requireFunction(options[hook], hook);
     }
     this.#connection = connection;
-    this.#routes = routes;
+    this.#routes = routes.map((route) => withTransaction(connection, route));
     this.#options = options;
     this.#args = {
-      groups: routes.map((route) => route.where),
+      groups: this.#routes.map((route) => route.where),
       name: options.name ?? `${hostname().slice(0, 40)}-${process.pid}-${randomBytes(3).toString("hex")}`,
       concurrency: options.concurrency ?? 1,
       timeout: seconds(options.timeoutMs),
@@ -117,7 +118,7 @@ export class Worker {
   async #run(mode: Args, raiseErrors?: boolean): Promise<void> {
     if (this.#stopped || this.#options.signal?.aborted) return;
     const handle = new Handle();
-    const hasTimeLimit = (this.#args[this.#args.handler_acks ? "job_timeout" : "timeout"] ?? null) !== null;
+    const hasTimeLimit = (this.#args.timeout ?? null) !== null;
     const run = new Run(handle, this.#connection, this.#routes, this.#options, { hasTimeLimit, raiseErrors });
     const stop = (): void => this.stop();
     const forgetSignal = onAbort(this.#options.signal, stop);

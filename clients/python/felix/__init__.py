@@ -11,7 +11,7 @@
 from . import _native
 from ._arguments import Duration
 from ._calls import Receipt
-from ._catalogue import CacheDescription, StreamDescription
+from ._catalogue import CacheDescription, QueueDescription, StreamDescription
 from ._compat import AsyncClient, Client
 from ._compat_types import (
     AsyncShardedSubscription,
@@ -50,7 +50,7 @@ from ._errors import (
 )
 from ._failures import FailedAttempt, Reject, Retry
 from ._groups import AsyncGroup, Group
-from ._jobs import AsyncJob, AsyncJobHandle, Job, JobHandle, JobState, JobStatus
+from ._jobs import AsyncJob, AsyncJobHandle, Job, JobHandle, JobPage, JobState, JobStatus, ListedJob, NewJob
 from ._keyed import AsyncCache, AsyncCounter, AsyncSchedule, Cache, Counter, Schedule
 from ._locks import AsyncHeldLock, AsyncLock, HeldLock, Lock
 from ._patterns import AsyncPatternSubscription, PatternSubscription
@@ -72,6 +72,7 @@ from ._records import (
     Waiting,
 )
 from ._transaction import AsyncTransaction, Transaction
+from ._transactional import transactional
 from ._worker import AsyncWorker, Worker, WorkerOptions
 
 __version__: str = _native.VERSION
@@ -99,5 +100,5 @@ __all__ = [
     "StreamDescription", "AsyncPatternSubscription", "PatternSubscription",
     "FailedAttempt", "Reject", "Retry", "WorkerOptions", "Duration",
     "AsyncJob", "AsyncJobHandle", "AsyncQueue", "Job", "JobFailedError", "JobHandle", "JobState", "JobStatus", "Queue",
-    "QueueOptions", "OutOfBoundsError",
+    "QueueOptions", "OutOfBoundsError", "JobPage", "ListedJob", "NewJob", "QueueDescription", "transactional",
 ]  # fmt: skip

@@ -10,9 +10,10 @@ from typing import Any, NamedTuple
 
 from ._calls import Args, FutureHandle, Handle
 from ._errors import FelixError
-from ._failures import FailedAttempt, Reject, Retry, answer_for
+from ._failures import FailedAttempt, Retry, answer_for
 from ._hooks import errors_logged
-from ._jobs import AsyncJob, Job, encoded
+from ._jobs import AsyncJob, Job
+from ._json import encoded
 from ._records import GroupRecord
 from ._tracing import end_span, enter_span, is_tracing
 
@@ -21,17 +22,16 @@ class Route(NamedTuple):
     """A group or queue, and the handler of its jobs."""
 
     where: Args
-    handler: Callable[[GroupRecord], Any]
+    handler: Callable[..., Any]
 
-    def result(self, returned: object) -> str | None:
-        """What to store for a handler that has returned."""
+    def result(self, returned: object) -> Args:
+        """What to store for a handler that has returned. Its work is done, so nothing here may fail the job."""
         if returned is None or not self.where.get("is_queue") or self.where.get("results") is False:
-            return None
+            return {}
         try:
-            return encoded(returned, "the handler's result")
-        except TypeError as error:
-            # Another attempt would repeat the handler's work, and fail in the same way.
-            raise Reject(str(error)) from None
+            return {"result": encoded(returned, "the handler's result")}
+        except Exception as error:
+            return {"problem": str(error).encode(errors="replace").decode()}
 
 
 @dataclass
@@ -39,6 +39,7 @@ class Attempt:
     id: int
     route: Route
     job: GroupRecord
+    group: str
     error: BaseException | None = None
     span: Any = None
     task: asyncio.Task[Any] | None = None
@@ -56,7 +57,7 @@ class Run:
     def __init__(self, handle: Handle, connection: Handle, routes: Sequence[Route], args: Args) -> None:
         self.handle, self._connection, self._routes, self._args = handle, connection, routes, args
         self._job = AsyncJob if isinstance(handle, FutureHandle) else Job
-        self._has_limit = args.get("job_timeout" if args.get("handler_acks") else "timeout") is not None
+        self._has_limit = args.get("timeout", args.get("job_timeout")) is not None
         self._attempts: dict[int, Attempt] = {}
         self._error: BaseException | None = None
 
@@ -69,10 +70,10 @@ class Run:
     ) -> None:
         for kind, id, detail in events:
             if kind == "job":
-                index, row, job_id = detail
+                index, row, job_id, group = detail
                 route = self._routes[index]
                 job = GroupRecord(row) if job_id is None else self._job(row, job_id, self._connection, route.where)
-                attempt = self._attempts[id] = Attempt(id, route, job)
+                attempt = self._attempts[id] = Attempt(id, route, job, group)
                 start(attempt)
             elif kind == "failed":
                 failure = _failed(self._attempts.pop(id, None), detail)
@@ -85,11 +86,15 @@ class Run:
                 running.job.is_stopping = True
             elif kind == "cancel" and (cancelled := self._attempts.get(id)):
                 cancelled.cancel()
+                if not detail:
+                    # Only an attempt whose time is up is reported as failed.
+                    del self._attempts[id]
 
     def enter(self, attempt: Attempt) -> None:
         if is_tracing():
             with errors_logged("tracing"):
-                attempt.span = enter_span(attempt.route.where, attempt.job, new_trace=bool(self._args.get("new_trace")))
+                where = {**attempt.route.where, "group": attempt.group}
+                attempt.span = enter_span(where, attempt.job, new_trace=bool(self._args.get("new_trace")))
 
     def start(self, attempt: Attempt) -> None:
         """Starts the time limit, or raises if the job has already been given back."""
@@ -98,10 +103,10 @@ class Run:
         if self._has_limit:
             self.handle.tell("start", {"id": attempt.id})
 
-    def finish(self, attempt: Attempt, result: str | None) -> None:
+    def finish(self, attempt: Attempt, result: Args) -> None:
         attempt.task = None
         self._attempts.pop(attempt.id, None)
-        self.handle.tell("done", {"id": attempt.id, "keeps_slot": True, "result": result})
+        self.handle.tell("done", {"id": attempt.id, "keeps_slot": True, **result})
 
     def fail(self, attempt: Attempt, error: BaseException) -> None:
         attempt.task, attempt.error = None, error

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 from ._calls import Handle, operation
 
@@ -32,6 +32,18 @@ class _Description:
 
 
 @dataclass(frozen=True)
+class QueueDescription:
+    """The settings that make a stream a job queue."""
+
+    group: str
+    """The group that runs the jobs."""
+    keep: float
+    """How many seconds a job is known after its end."""
+    removes_finished: bool
+    """Whether the records of finished jobs are removed after `keep`."""
+
+
+@dataclass(frozen=True)
 class StreamDescription(_Description):
     """A stream and its main settings, as returned by `list_streams`."""
 
@@ -43,6 +55,8 @@ class StreamDescription(_Description):
     """Whether the stream is compacted, which keeps only the latest record of each key."""
     spread_keyless: bool
     """Whether records without a key use every shard. Otherwise they go to shard 0, and keep their order."""
+    queue: QueueDescription | None = None
+    """The queue's settings, or None for an ordinary stream."""
 
 
 @dataclass(frozen=True)
@@ -51,6 +65,12 @@ class CacheDescription(_Description):
 
     memory_bytes: int
     """The most bytes that each shard of an in-memory cache holds before it evicts entries."""
+
+
+def _stream(fields: dict[str, Any]) -> StreamDescription:
+    if queue := fields["queue"]:
+        fields["queue"] = QueueDescription(queue["group"], queue["keep_ms"] / 1000, queue["removes_finished"])
+    return StreamDescription(**fields)
 
 
 class Catalogue:
@@ -107,7 +127,7 @@ class Catalogue:
     @operation
     def list_streams(self) -> list[StreamDescription]:
         """Lists the streams on which this client has any permission, sorted by name."""
-        return self._handle.call("catalogue.list_streams", {}, lambda rows: [StreamDescription(**it) for it in rows])
+        return self._handle.call("catalogue.list_streams", {}, lambda rows: [_stream(it) for it in rows])
 
     @operation
     def list_caches(self) -> list[CacheDescription]:

@@ -20,7 +20,16 @@ from ._queues import AsyncQueue, Queue, QueueOptions, routes_of, worker_options
 from ._readers import AsyncSubscription, Events, Subscription
 from ._records import Record, Source, StateValue, pairs, start_of
 from ._tracing import traced
-from ._transaction import AsyncTransaction, Transaction, begin, transact, transact_async
+from ._transaction import (
+    AsyncTransaction,
+    Transaction,
+    begin,
+    once_args,
+    only_once,
+    only_once_async,
+    transact,
+    transact_async,
+)
 from ._window import Window
 from ._worker import AsyncWorker, Worker, WorkerOptions
 
@@ -273,13 +282,10 @@ class Connection(_Connection[Subscription], Catalogue, Locks, Patterns, Blocking
 
     def group(self, stream: str, name: str) -> Group:
         """Returns the consumer group `name` of a stream. The first poll or worker creates it, at the oldest record."""
-        return Group(self._handle, stream, name)
+        return Group(self._handle, {"stream": stream, "group": name})
 
     def queue(self, name: str, **options: Unpack[QueueOptions]) -> Queue:
-        """Returns the job queue `name`, without contacting a broker. Pass `create=True` to create it on first use.
-
-        A queue is stored as the stream `name` and the cache `name.jobs`.
-        """
+        """Returns the job queue `name`, without contacting a broker. Pass `create=True` to create it on first use."""
         return Queue(self._handle, name, options)
 
     def worker(self, handlers: Handlers, **options: Unpack[WorkerOptions]) -> Worker:
@@ -304,6 +310,9 @@ class Connection(_Connection[Subscription], Catalogue, Locks, Patterns, Blocking
         id: str | None = None,
         timeout: Duration | None = None,
         attempts: int | None = None,
+        once: str | None = None,
+        once_cache: str | None = None,
+        once_keep: Duration | None = None,
     ) -> T:
         """Calls `body` with a new transaction, commits it, and returns what `body` returned.
 
@@ -312,7 +321,12 @@ class Connection(_Connection[Subscription], Catalogue, Locks, Patterns, Blocking
         may wait for Felix in all; by default, the connection's `request_timeout`. `id` is the transactional id, the
         name to which permissions for transactions refer. A trailing `*` stands for a random suffix; the default is
         `felix-client-*`.
+
+        With `once`, such as a request's idempotency key, only the first call that commits has an effect. A repeat
+        returns that call's result, which must be convertible to JSON. The result is kept for `once_keep` (a day) in
+        the cache `once_cache` (`felix.once`, which is created on first use).
         """
+        body = only_once(body, once_args(once, once_cache, once_keep))
         return transact(self._handle, {"id": id, "timeout": timeout, "attempts": attempts}, body)
 
     def close(self) -> None:
@@ -352,13 +366,10 @@ class AsyncConnection(_Connection[AsyncSubscription], Catalogue, AsyncLocks, Asy
 
     def group(self, stream: str, name: str) -> AsyncGroup:
         """Returns the consumer group `name` of a stream. The first poll or worker creates it, at the oldest record."""
-        return AsyncGroup(self._handle, stream, name)
+        return AsyncGroup(self._handle, {"stream": stream, "group": name})
 
     def queue(self, name: str, **options: Unpack[QueueOptions]) -> AsyncQueue:
-        """Returns the job queue `name`, without contacting a broker. Pass `create=True` to create it on first use.
-
-        A queue is stored as the stream `name` and the cache `name.jobs`.
-        """
+        """Returns the job queue `name`, without contacting a broker. Pass `create=True` to create it on first use."""
         return AsyncQueue(self._handle, name, options)
 
     def worker(self, handlers: AsyncHandlers, **options: Unpack[WorkerOptions]) -> AsyncWorker:
@@ -383,6 +394,9 @@ class AsyncConnection(_Connection[AsyncSubscription], Catalogue, AsyncLocks, Asy
         id: str | None = None,
         timeout: Duration | None = None,
         attempts: int | None = None,
+        once: str | None = None,
+        once_cache: str | None = None,
+        once_keep: Duration | None = None,
     ) -> T:
         """Calls `body` with a new transaction, commits it, and returns what `body` returned.
 
@@ -391,7 +405,12 @@ class AsyncConnection(_Connection[AsyncSubscription], Catalogue, AsyncLocks, Asy
         may wait for Felix in all; by default, the connection's `request_timeout`. `id` is the transactional id, the
         name to which permissions for transactions refer. A trailing `*` stands for a random suffix; the default is
         `felix-client-*`.
+
+        With `once`, such as a request's idempotency key, only the first call that commits has an effect. A repeat
+        returns that call's result, which must be convertible to JSON. The result is kept for `once_keep` (a day) in
+        the cache `once_cache` (`felix.once`, which is created on first use).
         """
+        body = only_once_async(body, once_args(once, once_cache, once_keep))
         return await transact_async(self._handle, {"id": id, "timeout": timeout, "attempts": attempts}, body)
 
     async def close(self) -> None:

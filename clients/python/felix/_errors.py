@@ -96,7 +96,11 @@ class LockLostError(FelixError):
 
 
 class JobFailedError(FelixError):
-    """A job will never have a result. `code` is `job_dead`, `job_cancelled`, `job_unknown` or `result_missing`."""
+    """A job will never have a result.
+
+    `code` is `job_dead`, `job_cancelled`, `job_expired` or `job_unknown`. For a job that is done, it is
+    `result_missing`, or `result_unusable` if what the handler returned could not be stored.
+    """
 
 
 class CommitError(FelixError):

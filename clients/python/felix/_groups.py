@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from ._arguments import Duration
-from ._callbacks import require_async, require_plain
+from ._attempts import Route
 from ._calls import Args, Async, Blocking, Handle, nothing, operation
 from ._failures import FailedAttempt
 from ._records import DeadLetter, GroupRecord, ShardProgress, start_of
-from ._transaction import AsyncTransaction, Transaction, transact, transact_async
+from ._transaction import AsyncTransaction, Transaction
+from ._transactional import transactional
 from ._worker import AsyncWorker, Worker
 
 if TYPE_CHECKING:
@@ -40,12 +41,12 @@ class Claimed:
 class _Group(Generic[H, W]):
     _worker: type[Any]
 
-    def __init__(self, handle: Handle, stream: str, name: str, queue: Args | None = None) -> None:
-        """If the group belongs to a `queue`, each call creates that first, if its options say so."""
-        self._handle, self._where, self._queue = handle, {"stream": stream, "group": name}, queue
+    def __init__(self, handle: Handle, where: Args) -> None:
+        """If `where` describes a queue, each call opens that first, and a worker stores results."""
+        self._handle, self._where = handle, where
 
     def _call(self, name: str, decode: Callable[[Any], T], **args: Any) -> T:
-        return self._handle.call(f"group.{name}", {**self._where, "queue": self._queue, **args}, decode)
+        return self._handle.call(f"group.{name}", {**self._where, **args}, decode)
 
     def _settle(self, name: str, record: GroupRecord, **args: Any) -> None:
         if not isinstance(record, GroupRecord):
@@ -75,7 +76,8 @@ class _Group(Generic[H, W]):
         options = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
         hooks = {"on_failure": on_failure, "before_attempt": before_attempt, "after_attempt": after_attempt}
         rules = {"timeout": timeout, "new_trace": new_trace, **hooks}
-        worker: W = self._worker(self._handle, {**self._where, **options, **rules}, handler)
+        route = Route(self._where, cast("Callable[..., Any]", handler))
+        worker: W = self._worker(self._handle, {**options, **rules}, [route])
         return worker
 
     @operation
@@ -226,20 +228,10 @@ class Group(_Group[Callable[[GroupRecord], object], Worker], Blocking):
 
         `id` and `timeout` apply to the transaction, as in `Connection.transact`. A job's time limit is `job_timeout`.
         """
-        require_plain(handler)
-        options = {"id": id, "timeout": timeout}
-
-        def handle(job: GroupRecord) -> None:
-            def body(txn: Transaction) -> object:
-                txn.ack(self, job)
-                return handler(txn, job)
-
-            transact(self._handle, options, body)
-
+        route = Route(self._where, transactional(handler, id=id, timeout=timeout))
         args = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
         hooks = {"on_failure": on_failure, "before_attempt": before_attempt, "after_attempt": after_attempt}
-        rules = {"job_timeout": job_timeout, "new_trace": new_trace, "handler_acks": True, **hooks}
-        return Worker(self._handle, {**self._where, **args, **options, **rules}, handle)
+        return Worker(self._handle, {**args, **hooks, "job_timeout": job_timeout, "new_trace": new_trace}, [route])
 
 
 class AsyncGroup(_Group[Callable[[GroupRecord], Awaitable[object]], AsyncWorker], Async):
@@ -267,17 +259,7 @@ class AsyncGroup(_Group[Callable[[GroupRecord], Awaitable[object]], AsyncWorker]
 
         `id` and `timeout` apply to the transaction, as in `Connection.transact`. A job's time limit is `job_timeout`.
         """
-        require_async(handler)
-        options = {"id": id, "timeout": timeout}
-
-        async def handle(job: GroupRecord) -> None:
-            def body(txn: AsyncTransaction) -> Awaitable[object]:
-                txn.ack(self, job)
-                return handler(txn, job)
-
-            await transact_async(self._handle, options, body)
-
+        route = Route(self._where, transactional(handler, id=id, timeout=timeout))
         args = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
         hooks = {"on_failure": on_failure, "before_attempt": before_attempt, "after_attempt": after_attempt}
-        rules = {"job_timeout": job_timeout, "new_trace": new_trace, "handler_acks": True, **hooks}
-        return AsyncWorker(self._handle, {**self._where, **args, **options, **rules}, handle)
+        return AsyncWorker(self._handle, {**args, **hooks, "job_timeout": job_timeout, "new_trace": new_trace}, [route])

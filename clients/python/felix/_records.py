@@ -129,7 +129,7 @@ class GroupRecord(_Record):
     attempts: int
     """The number of this attempt, starting at 1."""
     is_cancelled: bool
-    """Becomes true when the worker's time limit or grace period ends this attempt. The handler should then return."""
+    """Becomes true when the time limit, the grace period or `cancel` ends this attempt. The handler should then return."""
     is_stopping: bool
     """Becomes true when the worker's grace period begins. `raise Retry(after=0)` then gives the job back, uncounted."""
 
@@ -138,6 +138,9 @@ class GroupRecord(_Record):
         self._headers, self.time_ms, self.skipped_before = row[5:8]
         self._origin = row[8:]
         self.is_cancelled = self.is_stopping = False
+
+    def _claim(self) -> dict[str, Any]:
+        return {"origin": self._origin, "shard": self.shard, "claim": (self.offset, self.attempts)}
 
     def __repr__(self) -> str:
         return f"GroupRecord(shard={self.shard}, offset={self.offset}, attempts={self.attempts})"

@@ -11,7 +11,8 @@ from ._arguments import Duration
 from ._callbacks import finished, finished_async, refuse_generator
 from ._calls import Args, Async, Blocking, Handle, Receipt, operation
 from ._errors import exception
-from ._jobs import job_args
+from ._jobs import NewJob, _JobHandle, job_args
+from ._json import decoded, encoded
 from ._keyed import timestamp
 from ._records import GroupRecord
 from ._tracing import traced
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from typing import Self
 
     from ._groups import AsyncGroup, Group
+    from ._jobs import AsyncJobHandle, JobHandle
     from ._queues import _Queue
     from ._records import Data, Headers
 
@@ -89,14 +91,21 @@ class _Transaction:
         key: Data | None = None,
         delay: Duration | None = None,
         at: datetime | None = None,
+        expires: Duration | None = None,
         headers: Headers | None = None,
     ) -> J:
         """Adds a job when the transaction commits, as `Queue.add` does. Until then, its status is `unknown`."""
         if not hasattr(queue, "_job_handle"):
             raise TypeError(f"queue must come from client.queue, and not be a {type(queue).__name__}")
-        random_id, args = uuid4().hex, job_args(data, id=id, key=key, delay=delay, at=at, headers=headers)
+        random_id, args = uuid4().hex, job_args(NewJob(data, id, key, delay, at, expires, headers))
         self._write("add_job", **queue._where, **args, random_id=random_id)
         return queue.job(random_id if id is None else id)
+
+    def cancel(self, job: JobHandle | AsyncJobHandle) -> None:
+        """Cancels a job when the transaction commits, unless it has ended by then."""
+        if not isinstance(job, _JobHandle):
+            raise TypeError(f"job must come from queue.add or queue.job, and not be a {type(job).__name__}")
+        self._write("cancel_job", **job._args)
 
     def ack(self, group: Group | AsyncGroup, job: GroupRecord) -> None:
         """Marks a job of `group` as done when the transaction commits.
@@ -105,7 +114,7 @@ class _Transaction:
         """
         if not isinstance(job, GroupRecord):
             raise TypeError("job must come from a worker or from poll")
-        self._write("ack", **group._where, origin=job._origin, shard=job.shard, claim=(job.offset, job.attempts))
+        self._write("ack", **group._where, **job._claim())
 
     @operation
     def get(self, cache: str, key: str) -> bytes | None:
@@ -217,7 +226,6 @@ class AsyncTransaction(_Transaction, Async):
 
 
 def transact(connection: Handle, options: Args, body: Callable[[Transaction], T]) -> T:
-    refuse_generator(body, _BODY)
     handle = begin(connection, options)
     while True:
         txn = Transaction(handle, is_borrowed=True)
@@ -236,7 +244,6 @@ def transact(connection: Handle, options: Args, body: Callable[[Transaction], T]
 
 
 async def transact_async(connection: Handle, options: Args, body: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
-    refuse_generator(body, _BODY)
     handle = begin(connection, options)
     while True:
         txn = AsyncTransaction(handle, is_borrowed=True)
@@ -254,3 +261,42 @@ async def transact_async(connection: Handle, options: Args, body: Callable[[Asyn
                 return result
         finally:
             txn.abort()
+
+
+def once_args(key: str | None, cache: str | None, keep: Duration | None) -> Args | None:
+    if key is None and (cache is not None or keep is not None):
+        raise TypeError("once_cache and once_keep have no effect without once; pass the request's key")
+    return None if key is None else {"once": key, "once_cache": cache, "once_keep": keep}
+
+
+def only_once(body: Callable[[Transaction], T], once: Args | None) -> Callable[[Transaction], T]:
+    """Returns a body that runs `body` and stores its result, unless a result is stored already."""
+    refuse_generator(body, _BODY)
+    if once is None:
+        return body
+
+    def run(txn: Transaction) -> Any:
+        first: bytes | None = txn._open().call("once", once)
+        return _remembered(txn, once, finished(body(txn), _BODY)) if first is None else decoded(first)
+
+    return run
+
+
+def only_once_async(
+    body: Callable[[AsyncTransaction], Awaitable[T]], once: Args | None
+) -> Callable[[AsyncTransaction], Awaitable[T]]:
+    refuse_generator(body, _BODY)
+    if once is None:
+        return body
+
+    async def run(txn: AsyncTransaction) -> Any:
+        reading: Any = txn._open().call("once", once)
+        first = await reading
+        return _remembered(txn, once, await finished_async(body(txn), _BODY)) if first is None else decoded(first)
+
+    return run
+
+
+def _remembered(txn: _Transaction, once: Args, result: T) -> T:
+    txn._write("remember", **once, result=encoded(result, "the result of a transaction with once"))
+    return result

@@ -24,6 +24,7 @@ from ._failures import FailedAttempt
 from ._hooks import HOOK_PATIENCE_SECONDS, Background, Hooks, log
 from ._records import GroupRecord
 from ._signals import stopped_by_sigterm
+from ._transactional import with_transaction
 
 
 class WorkerOptions(TypedDict, total=False):
@@ -55,9 +56,8 @@ class WorkerOptions(TypedDict, total=False):
 
 
 class _Worker:
-    def __init__(self, connection: Handle, args: Args, handler: Any) -> None:
-        """`handler` is that of the group in `args`. If `args` names no group, it is a list of routes."""
-        routes = [Route({"stream": args["stream"], "group": args["group"]}, handler)] if "group" in args else handler
+    def __init__(self, connection: Handle, args: Args, routes: list[Route]) -> None:
+        routes = [with_transaction(connection, it) for it in routes]
         self._connection, self._routes = connection, routes
         self._args = {"concurrency": 1, **args, "groups": [it.where for it in routes], "connection": connection.id}
         if not self._args.get("name"):
@@ -95,8 +95,8 @@ class _Worker:
 class Worker(_Worker):
     """Runs the handlers of jobs in threads. Get one from the `worker` method of a queue, group or connection."""
 
-    def __init__(self, connection: Handle, args: Args, handler: Callable[[GroupRecord], object] | list[Route]) -> None:
-        super().__init__(connection, args, handler)
+    def __init__(self, connection: Handle, args: Args, routes: list[Route]) -> None:
+        super().__init__(connection, args, routes)
         for route in self._routes:
             require_plain(route.handler)
         self._hooks.require_plain()
@@ -177,10 +177,8 @@ class Worker(_Worker):
 class AsyncWorker(_Worker):
     """Takes jobs and runs their handlers as asyncio tasks. It is `Worker` for asyncio."""
 
-    def __init__(
-        self, connection: Handle, args: Args, handler: Callable[[GroupRecord], Awaitable[object]] | list[Route]
-    ) -> None:
-        super().__init__(connection, args, handler)
+    def __init__(self, connection: Handle, args: Args, routes: list[Route]) -> None:
+        super().__init__(connection, args, routes)
         for route in self._routes:
             require_async(route.handler)
         self._has_warned = False

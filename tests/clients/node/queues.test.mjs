@@ -1,7 +1,8 @@
 // Checks the queues of the Node.js package. `test_queue_programs.py` runs it.
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { after, test } from "node:test";
-import { connect, RejectJob } from "@felix/node";
+import { connect, RejectJob, transactional } from "@felix/node";
 
 const client = await connect();
 after(() => client.close());
@@ -25,9 +26,10 @@ test("a job has an id, a status, progress and a result", async () => {
 test("a job without a result says why", async () => {
   const queue = client.queue("failing", { create: true });
   const [rejected, unstorable, later] = [await queue.add(1), await queue.add(2), await queue.add(3, { delayMs: 3_600_000 })];
-  await queue.worker((job) => (job.json() === 1 ? new RejectJob("no address") : 2n), quiet).runUntilEmpty();
+  await queue.worker((job) => (job.json() === 1 ? new RejectJob("no address") : new Set()), quiet).runUntilEmpty();
   await assert.rejects(rejected.result(), { name: "JobFailedError", code: "job_dead", message: /no address/ });
-  await assert.rejects(unstorable.result(), { code: "job_dead", message: /convertible to JSON/ });
+  await assert.rejects(unstorable.result(), { name: "JobFailedError", code: "result_unusable", message: /convertible to JSON/ });
+  assert.equal((await unstorable.status()).state, "done");
   await assert.rejects(later.result({ signal: AbortSignal.timeout(50) }), { name: "TimeoutError" });
   assert.equal(await later.cancel(), true);
   await assert.rejects(later.result(), { code: "job_cancelled" });
@@ -41,6 +43,13 @@ test("the habits of other libraries are refused by name", async () => {
     [() => queue.add(1, { jobId: "a" }), /it takes id/],
     [() => queue.add(1, { priority: 1 }), /no option priority/],
     [() => queue.add(), /data/],
+    [() => queue.add(1, { expires: 5 }), /expiresMs/],
+    [() => queue.addMany([{ data: 1 }, { to: "ann" }]), /jobs\[1\] must be .*data/],
+    [() => queue.addMany([{ data: 1 }, { data: 2, delay: 5 }]), /jobs\[1\] has no option delay/],
+    [() => queue.addMany([{ data: 1 }, { data: 2n }]), /jobs\[1\].data/],
+    [() => queue.transactionalWorker(() => {}, { jobTimeoutMs: 5 }), /timeoutMs/],
+    [() => client.transact((txn) => txn.cancel("id")), /JobHandle/],
+    [() => client.transact(() => {}, { onceKeepMs: 5 }), /without once/],
     [() => queue.add({ user: Promise.resolve(1) }), /await/],
     [() => queue.add(new Map([[1, 2]])), /Map/],
     [() => client.transact((txn) => txn.schedule("mistakes", 5000, "x")), /Date/],
@@ -49,6 +58,7 @@ test("the habits of other libraries are refused by name", async () => {
   ]) {
     await assert.rejects(async () => call(), { name: "TypeError", message });
   }
+  assert.deepEqual(await queue.jobs("waiting"), { jobs: [], next: null });
 });
 
 test("a transaction adds a job only while a counter stays within its bounds", async () => {
@@ -65,4 +75,86 @@ test("a transaction adds a job only while a counter stays within its bounds", as
   assert.deepEqual([(await job.status()).state, left], ["scheduled", 0n]);
   assert.deepEqual((await client.schedule("orders").waiting()).map(({ id }) => id).sort(), [job.id, "review"].sort());
   await assert.rejects(client.transact((txn) => txn.addJob(queue, 1, { delay: 5 })), { name: "TypeError", message: /delayMs/ });
+});
+
+test("a bigint comes back exactly, and nothing else becomes one", async () => {
+  const queue = client.queue("integers", { create: true });
+  const results = [2n, { sums: [-(2n ** 70n), 2n ** 53n + 1n] }, [7, 2 ** 60, 1e21, 0.1234567890123456, '1\t"12345678901234567890']];
+  const jobs = await queue.addMany(results.map((_, data) => ({ data })));
+  const handle = async (job) => {
+    await job.progress(5n);
+    return results[job.json()];
+  };
+  await queue.worker(handle).runUntilEmpty({ raiseErrors: true });
+  assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), results);
+  const listed = (await queue.jobs("done")).jobs;
+  assert.deepEqual(listed.map(({ id, result }) => [id, result]), jobs.map(({ id }, at) => [id, results[at]]));
+  assert.equal((await jobs[0].status()).progress, 5n);
+});
+
+test("adds that are not awaited keep their order, and each says whether it added a job", async () => {
+  const [queue, ran] = [client.queue("ordered", { create: true }), []];
+  const numbers = Array.from({ length: 200 }, (_, number) => number);
+  const adds = numbers.map((number) => queue.add(number, { key: "k", id: number % 3 ? `id-${number}` : undefined }));
+  const many = queue.addMany([{ data: "repeat", id: "id-1" }, { data: 200, key: "k" }]);
+  const jobs = (await Promise.all([...adds, many])).flat();
+  assert.deepEqual(jobs.map((job) => job.added), [...numbers.map(() => true), false, true]);
+  await queue.worker((job) => void ran.push(job.json())).runUntilEmpty();
+  assert.deepEqual([ran, queue.job("id-1").added], [[...numbers, 200], null]);
+});
+
+test("a job expires, its id takes a new job, and retry runs that now", async () => {
+  const queue = client.queue("expiring", { create: true, keepMs: 60_000 });
+  const job = await queue.add("stale", { id: "j", expiresMs: 50 });
+  await assert.rejects(job.result(), { name: "JobFailedError", code: "job_expired" });
+  assert.equal((await queue.add("fresh", { id: "j", delayMs: 3_600_000 })).added, true);
+  assert.equal(await job.retry(), true);
+  await queue.worker((running) => running.json()).runUntilEmpty();
+  assert.equal(await job.result(), "fresh");
+  const stream = (await client.listStreams()).find(({ name }) => name === queue.name);
+  assert.deepEqual(stream.queue, { group: "workers", keepMs: 60_000, removesFinished: true });
+});
+
+test("cancelling a job aborts its handler's signal, and is no failure", async () => {
+  const [queue, failures] = [client.queue("cancelled", { create: true }), []];
+  const job = await queue.add(1);
+  const handle = async (_, { signal }) => {
+    await Promise.all([once(signal, "abort"), job.cancel()]);
+    worker.stop();
+    signal.throwIfAborted();
+  };
+  const worker = queue.worker(handle, { onFailure: (failure) => failures.push(failure) });
+  await worker.run();
+  assert.deepEqual([(await job.status()).state, failures], ["cancelled", []]);
+});
+
+test("a transactional handler has an id, progress and a result, also beside a plain one", async () => {
+  const [exact, plain] = [client.queue("exact", { create: true }), client.queue("plain", { create: true })];
+  await client.createCache("sums");
+  const handle = async (txn, job) => {
+    await job.progress(50);
+    txn.add("sums", "total");
+    txn.cancel(exact.job(`timeout of ${job.id}`));
+    return job.json() ? [job.id, await txn.counter("sums", "total")] : new RejectJob("no data");
+  };
+  await exact.transactionalWorker(handle).runUntilEmpty();
+  const [job, timeout] = await exact.addMany([{ data: 1, id: "j" }, { data: 2, id: "timeout of j", delayMs: 3_600_000 }]);
+  const [rejected, other] = [await exact.add(0), await plain.add(3)];
+  await client.worker([[exact, transactional(handle)], [plain, (it) => it.json()]], quiet).runUntilEmpty();
+  assert.deepEqual([await job.result(), (await job.status()).progress, await other.result()], [["j", 1n], 50, 3]);
+  assert.deepEqual([(await timeout.status()).state, (await rejected.status()).state], ["cancelled", "dead"]);
+  assert.equal(await client.counter("sums").get("total"), 1n);
+});
+
+test("a transaction with once has one effect, and every repeat gets its result", async () => {
+  await client.createCache("charges");
+  const charge = (txn) => {
+    txn.add("charges", "count");
+    return txn.counter("charges", "count");
+  };
+  assert.deepEqual(await Promise.all([1, 2, 3].map(() => client.transact(charge, { once: "request" }))), [1n, 1n, 1n]);
+  for (const body of [(txn) => txn.add("charges", "count"), assert.fail]) {
+    assert.equal(await client.transact(body, { once: "other", onceCache: "charges", onceKeepMs: 60_000 }), undefined);
+  }
+  assert.equal(await client.counter("charges").get("count"), 2n);
 });

@@ -41,6 +41,12 @@ def stream(dev):
     return dev.cluster.create_stream()
 
 
+@pytest.fixture
+def queue(dev, client):
+    """Three shards, led by other brokers than the client's."""
+    return client.queue(dev.stream(spread_keyless=True), create=True)
+
+
 def pytest_pyfunc_call(pyfuncitem):
     """Runs each async test in an event loop of its own."""
     test = pyfuncitem.obj

@@ -7,12 +7,14 @@ import threading
 from pathlib import Path
 
 import felix
+import pytest
 
 from rig.waiting import PATIENCE
 
 
-def test_only_the_job_that_kills_its_worker_becomes_a_dead_letter(dev):
-    name = dev.stream(shards=1)
+@pytest.mark.parametrize("shards", [1, 3])
+def test_only_the_job_that_kills_its_worker_becomes_a_dead_letter(dev, shards):
+    name = dev.stream(shards=shards, spread_keyless=True)
     with felix.connect() as client:
         queue = client.queue(name, create=True)
         jobs = [queue.add("killer" if number == 3 else number) for number in range(12)]

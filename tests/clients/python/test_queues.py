@@ -15,12 +15,6 @@ from rig.waiting import PATIENCE, until
 DAY = timedelta(days=1)
 
 
-@pytest.fixture
-def queue(dev, client):
-    """Three shards, led by other brokers than the client's."""
-    return client.queue(dev.stream(spread_keyless=True), create=True)
-
-
 def failure_of(job):
     with pytest.raises(felix.JobFailedError) as failed:
         job.result(PATIENCE)
@@ -75,16 +69,13 @@ def test_an_id_makes_one_job_that_keeps_its_place_among_its_key(queue):
 def test_a_delayed_job_is_found_after_it_fell_due_or_an_operator_ran_it(dev, queue):
     soon, late = queue.add("soon", delay=0.05), queue.add("late", at=datetime.now(UTC) + DAY)
     assert (late.status().state, late.status().attempts) == ("scheduled", 0)
-    # The search must read more than one fetch.
-    for _ in range(9):
-        queue.add("x" * 50_000)
     dev.felixctl("schedule", "run", queue.name, late.id)
     until(lambda: [job.status().state for job in (soon, late)] == ["waiting", "waiting"])
-    queue.worker(lambda job: job.json()[:4]).run_until_empty()
+    queue.worker(lambda job: job.json()).run_until_empty()
     assert (soon.result(), late.result()) == ("soon", "late")
 
 
-def test_a_cancelled_job_never_runs_and_a_scheduled_one_frees_its_id(dev, queue):
+def test_a_cancelled_job_never_runs_and_frees_its_id(dev, queue):
     jobs = [queue.add(1), queue.add(2, id="waiting"), queue.add(3, id="reminder", delay=DAY)]
     assert [job.cancel() for job in jobs * 2] == [True] * 6
     assert [(job.status().state, failure_of(job)) for job in jobs] == [("cancelled", "job_cancelled")] * 3
@@ -119,13 +110,24 @@ def test_a_job_does_not_take_the_id_of_the_job_whose_headers_it_gets(queue):
     assert followers[0].result() == followers[0].id
 
 
-def test_an_add_to_a_deleted_queue_says_so_and_the_next_one_creates_it(client):
-    queue = client.queue("emails", create=True)
-    queue.add("old")
+def test_an_add_to_a_deleted_queue_says_so_unless_it_may_create_it(client):
+    creating, plain = client.queue("emails", create=True), client.queue("emails")
+    for queue in creating, plain:
+        queue.add("old")
     client.delete_stream("emails")
     with pytest.raises(felix.NotFoundError):
-        queue.add("refused")
-    assert queue.add("new").status().state == "waiting"
+        plain.add("refused")
+    assert creating.add("new").status().state == "waiting"
+    client.delete_stream("emails")
+    client.queue("emails", create=True).worker(print).run_until_empty()
+
+
+def test_a_program_that_names_no_group_uses_that_of_the_queue(client):
+    job = client.queue("emails", create=True, group="senders").add(1)
+    queue = client.queue("emails")
+    assert [it.lag for it in queue.group.describe()] == [1]
+    queue.transactional_worker(lambda *_: "sent").run_until_empty(raise_errors=True)
+    assert job.result(PATIENCE) == "sent"
 
 
 def test_only_the_attempt_that_finished_a_job_gives_its_result(queue):
@@ -140,21 +142,35 @@ def test_only_the_attempt_that_finished_a_job_gives_its_result(queue):
 def test_a_job_that_is_cancelled_while_it_runs_shows_no_result(queue):
     job, failures = queue.add("job"), []
     queue.worker(lambda _: job.cancel(), on_failure=failures.append).run_until_empty()
-    assert (failure_of(job), [it.fate for it in failures]) == ("job_cancelled", ["unknown"])
+    assert (failure_of(job), failures) == ("job_cancelled", [])
 
 
-def test_a_result_that_cannot_be_stored_makes_a_dead_letter_without_running_the_job_again(queue):
-    results, ran = [{1, 2}, "x" * (2 << 20)], []
-    jobs = [queue.add(index) for index in range(2)]
-    queue.worker(lambda job: ran.append(job.json()) or results[job.json()]).run_until_empty(skip_delays=True)
-    assert ([failure_of(job) for job in jobs], sorted(ran)) == (["job_dead"] * 2, [0, 1])
-    assert "convertible to JSON" in jobs[0].status().error and "was not stored" in jobs[1].status().error
+@pytest.mark.parametrize("is_transactional", [False, True])
+def test_a_job_whose_result_cannot_be_stored_is_done_and_result_names_the_problem(queue, is_transactional):
+    results, ran = {"convertible to JSON": {1, 2}, "bytes": "x" * (2 << 20)}, []
+    jobs = [queue.add(problem, key="k") for problem in results]
+
+    def handle(*arguments):
+        ran.append(arguments[-1].json())
+        return results[ran[-1]]
+
+    queue.worker(felix.transactional(handle) if is_transactional else handle).run_until_empty(raise_errors=True)
+    assert ([(job.status().state, failure_of(job)) for job in jobs], ran) == ([("done", "result_unusable")] * 2, [*results])
+    for job, listed, problem in zip(jobs, queue.jobs("done").jobs, results, strict=True):
+        with pytest.raises(felix.JobFailedError, match=problem):
+            job.result()
+        assert listed.result is None and problem in listed.error
 
 
-def test_a_queue_without_results_needs_no_cache_and_serves_other_publishers(dev, client):
+def test_a_queue_is_one_stream_that_has_its_group_from_the_start(client):
+    client.queue("emails", create=True, keep=60).add(1)
+    (stream,) = client.list_streams()
+    assert (stream.shards, stream.queue, client.list_caches()) == (1, felix.QueueDescription("workers", 60, True), [])
+    assert [it.lag for it in client.group("emails", "workers").describe()] == [1]
+
+
+def test_an_ordinary_stream_serves_as_a_queue_for_other_publishers_too(dev, client):
     stream, ran = dev.stream(shards=1), []
-    with pytest.raises(felix.NotFoundError, match=f"{stream}.jobs"):
-        client.queue(stream).worker(ran.append).run_until_empty()
     queue = client.queue(stream, results=False)
     job = queue.add(b"added")
     dev.cluster.publish(stream, ["published"])
@@ -162,12 +178,12 @@ def test_a_queue_without_results_needs_no_cache_and_serves_other_publishers(dev,
     assert (ran, job.status().state, job.result()) == (["added", "published"], "done", None)
 
 
-def test_a_result_expires_and_a_queue_that_is_created_again_knows_no_old_ids(client):
+def test_a_finished_job_is_forgotten_and_a_queue_that_is_created_again_knows_no_old_ids(client):
     queue = client.queue("brief", create=True, keep=1)
     job = queue.add("old")
     queue.worker(lambda _: "result").run_until_empty()
-    until(lambda: job.status().attempts is None, "the result to expire")
-    assert failure_of(job) == "result_missing"
+    until(lambda: job.status().state == "unknown", "the job to be forgotten")
+    assert failure_of(job) == "job_unknown"
 
     queue = client.queue("recreated", create=True)
     for data in "old", "new":
@@ -222,6 +238,15 @@ def test_a_mistake_is_reported_by_its_name_and_adds_nothing(dev, client, queue):
         (ValueError, "id", lambda: queue.add(1, id="")),
         (ValueError, "id", lambda: queue.add(1, id="0/41")),
         (TypeError, "id", lambda: queue.job(7)),
+        (TypeError, "expires", lambda: queue.add(1, expires=datetime.now(UTC))),
+        (ValueError, "expires", lambda: queue.add(1, expires=0)),
+        (ValueError, "expires", lambda: queue.add(1, delay=60, expires=30)),
+        (ValueError, "state", lambda: queue.jobs("failed")),
+        (ValueError, "state", lambda: queue.jobs("unknown")),
+        (ValueError, "limit", lambda: queue.jobs("done", limit=0)),
+        (ValueError, "after", lambda: queue.jobs("done", after="page 2")),
+        (TypeError, "'job_timeout'", lambda: queue.transactional_worker(print, job_timeout=1)),
+        (TypeError, "handler", lambda: felix.transactional(None)),
     ]:
         with pytest.raises(error, match=words):
             call()

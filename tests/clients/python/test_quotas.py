@@ -25,11 +25,12 @@ STORES_NOTHING = """
     HistoryCheck HistoryFaults HistoryDiagnose CatalogueGet CatalogueList KafkaOffsets KafkaDescribe KafkaList
     ConsumerDescribe ShareDescribe ShareGet TransactionList TransactionDescribe ShardProducers KafkaFetch
     KafkaListOffsets TransactionGet ParticipantControl TransactionKnown TransactionExpire ParticipantSchedule GroupShare
+    QueueGet QueueList QueueReaders QueueHolds
 """
 # No quota is asked about these. They are repairs, or variants of calls that are tried below.
 NEVER_CHARGED = """
     HistorySkip HistoryResume HistoryClaim ShardAbort JobFinish GroupRelease KafkaForget KafkaDelete ConsumerHeartbeat
-    PatternHeartbeat ShareDetach
+    PatternHeartbeat ShareDetach QueueAdopt CatalogueChange
 """
 PASSES, REFUSED = [], []
 
@@ -54,6 +55,9 @@ class Tenant:
         self.counter.add("count", 1)
         for name in "cancelled", "run":
             client.schedule("spare").add(HOUR, "later", id=name)
+        self.queue = client.queue("queue", create=True)
+        self.jobs = self.queue.add_many([felix.NewJob(number, id=f"id-{number}") for number in range(11)])
+        self.exact = client.queue("exact", create=True).add(1)
         self.lock = client.lock("held", ttl=HOUR).acquire()
         self.claimed = self.claim("adding")
         self.topic = Partition(wire, "topic")
@@ -129,6 +133,23 @@ def finish_jobs_with_their_results(it):
     assert [it.cache.get(key) for key in ("first", "second", "third")] == [b"result"] * 3
 
 
+@row(PASSES, "QueueCancel QueueProgress QueueFinish")
+def finish_the_jobs_of_a_queue(it):
+    ran = []
+
+    def handle(job):
+        ran.append(job.json())
+        job.progress("half")
+        return job.json()
+
+    *jobs, cancelled = it.jobs
+    assert cancelled.cancel()
+    it.queue.worker(handle).run_until_empty(raise_errors=True)
+    assert ran == [job.result(PATIENCE) for job in jobs] == list(range(10))
+    it.client.queue("exact").transactional_worker(lambda _, job: handle(job)).run_until_empty(raise_errors=True)
+    assert it.exact.result(PATIENCE) == 1
+
+
 @row(PASSES, "GroupSettingsSet GroupPauseSet GroupSeek GroupDelete")
 def manage_a_group(it):
     group, _ = it.claim("managed")
@@ -200,6 +221,9 @@ REFUSED += [
     ("CachePut", lambda it: it.hasty.cache("keys").put_if("changed", "other", it.versions["changed"], ttl=HOUR)),
     ("CounterAdd", lambda it: it.hasty.counter("keys").add("new", 1)),
     ("ScheduleAdd", lambda it: it.hasty.schedule("jobs").add(HOUR, "new")),
+    ("QueueAdd", lambda it: it.hasty.queue("queue").add("new")),
+    ("QueueAdd", lambda it: it.hasty.queue("queue").add("new", id="new", delay=HOUR)),
+    ("TransactionCommit", transaction(lambda it, txn: txn.add_job(it.hasty.queue("queue"), "new"))),
     ("RecurringAdd", lambda it: it.hasty.schedule("jobs").add_recurring("new", "0 0 1 1 *", "new")),
     ("TransactionAdd", transaction(lambda _, txn: txn.publish("jobs", "new"))),
     ("TransactionEnd", transaction(lambda _, txn: txn.put("keys", "new", "value"))),

@@ -19,6 +19,11 @@ def blocking(client: felix.Connection, old: felix.Client) -> None:
     assert_type(client.worker({client.group("orders", "g"): lambda job: job.text()}, weights=[2]), felix.Worker)
     assert_type(client.cache("c").put("k", "v", ttl=timedelta(hours=1), timeout=0.5), int)
     client.schedule("orders").add_many([felix.Delayed(timedelta(hours=1), "x")])
+    emails = client.queue("emails")
+    assert_type(emails.add_many([1, felix.NewJob(2, expires=60)]), list[felix.JobHandle])
+    assert_type(emails.jobs("done").jobs[0].id, str)
+    assert_type(emails.transactional_worker(lambda txn, job: txn.cancel(emails.job(job.id)), timeout=5), felix.Worker)
+    assert_type(client.worker({emails: felix.transactional(lambda txn, job: job.id)}), felix.Worker)
     client.publish("orders", 7)  # type: ignore[arg-type]
     felix.connect(tennant="dev")  # type: ignore[call-arg]
 
@@ -29,4 +34,5 @@ async def asynchronous(client: felix.AsyncConnection, old: felix.AsyncClient) ->
         assert_type(event, felix.Event)
     assert_type(await old.group_poll("t", "n", "orders", 0, "g"), list[felix.GroupRecord])
     assert_type(await client.transact(lambda txn: txn.get("c", "k")), bytes | None)
+    assert_type(await client.queue("emails").add_many([1]), list[felix.AsyncJobHandle])
     client.group("orders", "g").worker(print)  # type: ignore[arg-type]
