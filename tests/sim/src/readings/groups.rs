@@ -366,7 +366,7 @@ impl Workers {
             }
             Effect::Read { read, wants, .. } => serving.reads.push((read, wants)),
             // Nothing is scheduled here.
-            Effect::Append { .. } | Effect::Closed => {}
+            Effect::Append { .. } | Effect::AppendJobs { .. } | Effect::Closed => {}
             Effect::Answer { ticket, answer } => self.answered(machine, ticket, answer),
         }
     }

@@ -410,6 +410,7 @@ impl Schedules {
                 Effect::Feed { .. }
                 | Effect::Pull { .. }
                 | Effect::Unfeed { .. }
+                | Effect::AppendJobs { .. }
                 | Effect::Closed => {}
             }
         }
@@ -430,7 +431,7 @@ impl Schedules {
                 && let Some(serving) = &mut self.serving
                 && let Some(id) = serving.appends.remove(&ticket)
             {
-                let outcome = outcome.map(drop);
+                let outcome = outcome.map(|it| it.base().unwrap_or_default());
                 self.tell(machine, Input::Appended { id, outcome });
             }
         }

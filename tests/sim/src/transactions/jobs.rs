@@ -85,7 +85,10 @@ impl Jobs {
                         let found = wants.into_iter().map(|it| (it, find(it))).collect();
                         inputs.push_back(Input::Read { read, found });
                     }
-                    Effect::Unfeed { .. } | Effect::Append { .. } | Effect::Closed => {}
+                    Effect::Unfeed { .. }
+                    | Effect::Append { .. }
+                    | Effect::AppendJobs { .. }
+                    | Effect::Closed => {}
                 }
             }
         }
@@ -107,6 +110,7 @@ impl Leader {
                 control,
                 acks: Acks::from_iter(claim),
                 schedules: Vec::new(),
+                jobs: Vec::new(),
             }
         } else if let Request::Claim { visibility_ms } = *request {
             let ask = poll(group, 1, visibility_ms);
@@ -230,6 +234,7 @@ fn poll(group: GroupName, max_records: u32, visibility_ms: u64) -> GroupRequest 
         wait_ms: 0,
         visibility_ms,
         reclaim: false,
+        is_busy: false,
         worker_age_ms: 0,
         bytes_max: 0,
         record_bytes_max: usize::MAX,

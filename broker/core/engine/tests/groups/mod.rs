@@ -11,6 +11,8 @@ mod backlog;
 mod bounds;
 mod deletion;
 mod jobs;
+mod queue;
+mod queue_simulation;
 mod random;
 mod retained;
 mod schedule_order;

@@ -264,6 +264,8 @@ impl Run {
                 | GroupReply::Jobs { .. }
                 | GroupReply::Counts(_)
                 | GroupReply::Job(_)
+                | GroupReply::Queue(_)
+                | GroupReply::Drain
                 | GroupReply::Due(_)
                 | GroupReply::SeekPlan(_)
                 | GroupReply::Deleted { .. }

@@ -456,6 +456,8 @@ fn show(answer: GroupReply) -> String {
         GroupReply::Jobs { jobs, .. } => join(jobs.into_iter().map(status)),
         GroupReply::Counts(periods) => format!("{periods:?}"),
         GroupReply::SeekPlan(plan) => format!("{plan:?}"),
+        GroupReply::Queue(reply) => format!("{reply:?}"),
+        GroupReply::Drain => "drain".to_owned(),
         GroupReply::Job(job) => status(job),
         GroupReply::Due(Some(due)) => format!("due at {due}"),
         GroupReply::Due(None) => "not scheduled".to_owned(),

@@ -203,3 +203,23 @@ proptest! {
         prop_assert_eq!(dead, killers);
     }
 }
+
+#[test]
+fn a_worker_with_jobs_of_other_shards_drains_itself_before_a_last_attempt() {
+    let mut world = world_with(1, 2);
+    assert_eq!(take(&mut world, Consumer::Worker.request(1, 1)), [0]);
+    lapse(&mut world);
+    let claim = |worker: u64, is_busy| GroupRequest::Claim {
+        poll: Poll {
+            is_busy,
+            ..poll("g", holder(worker, Some(&worker.to_string())), 8)
+        },
+        sequential: false,
+    };
+    assert!(matches!(world.asked(claim(2, true)), GroupReply::Drain));
+    assert_eq!(take(&mut world, claim(3, true)), [], "one worker is enough");
+    let GroupReply::Records(taken) = world.asked(claim(2, false)) else {
+        panic!("no records");
+    };
+    assert!(matches!(&taken[..], [job] if job.is_alone && job.attempts == 2));
+}

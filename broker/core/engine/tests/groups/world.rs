@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use felix_engine::groups::{
     Acks, Effect, FeedEnd, FeedId, GroupName, GroupOptions, GroupReply, GroupRequest, Groups,
-    Holder, Input, Item, LogKind, Moment, NewSchedule, Poll, RecordRead, RecordToRead, Replay,
-    ScheduleId, Settle, Ticket, Verb, schedule_of,
+    Holder, Input, Item, JobWrite, LogKind, Moment, NewSchedule, Poll, QueueSettings, RecordRead,
+    RecordToRead, Replay, ScheduleId, Settle, Ticket, Verb, schedule_of,
 };
 use felix_engine::{AppendRefused, Batch, CommitWhen};
+use felix_model::batch::thin;
 use felix_model::transaction::{Control, IdHash, ProducerEpoch, Stamp, Step};
 use felix_model::{
-    BatchBuilder, BatchOptions, Generation, Offset, ProducerId, Record, Records, ShardIndex,
-    TimeMs, patch,
+    BatchBuilder, BatchHeader, BatchOptions, Generation, Offset, ProducerId, Record, Records,
+    ShardIndex, TimeMs, patch,
 };
 
 #[derive(Debug)]
@@ -44,7 +45,27 @@ pub(crate) struct World {
     pub(crate) full_at: Option<u64>,
     /// The stream's end at recovery, if records have been appended since.
     pub(crate) cut: Option<Offset>,
+    pub(crate) queue: Option<QueueSettings>,
+    /// If set, appends wait here until [`Self::land_one`] or [`Self::refuse_one`].
+    pub(crate) in_flight: Option<VecDeque<Append>>,
+    /// Whether recovery skips to the newest checkpoint, as the broker's does.
+    pub(crate) recovers_from_checkpoint: bool,
+    /// A step that recovery wrongly leaves out.
+    pub(crate) omitted: Option<RecoveryStep>,
     tickets: u64,
+}
+
+/// A batch on its way to the stream.
+#[derive(Debug)]
+pub(crate) enum Append {
+    Schedule(ScheduleId, BytesMut),
+    Jobs(u64, BytesMut),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RecoveryStep {
+    EarlierBatches,
+    StreamScan,
 }
 
 impl World {
@@ -74,6 +95,10 @@ impl World {
             allows_backlogs: true,
             full_at: None,
             cut: None,
+            queue: None,
+            in_flight: None,
+            recovers_from_checkpoint: false,
+            omitted: None,
             tickets: 0,
         }
     }
@@ -201,6 +226,9 @@ impl World {
         if self.allows_backlogs {
             self.groups.allow_backlogs();
         }
+        if self.queue.is_some() {
+            self.groups.set_queue(self.queue.clone());
+        }
         self.groups.handle(moment, input, &mut effects);
         self.groups.finish(&mut effects);
         for effect in effects {
@@ -229,19 +257,48 @@ impl World {
                     .collect();
                 self.inbox.push_back(Input::Read { read, found });
             }
-            Effect::Append { id, .. } if self.full_at.is_some_and(|end| self.tail >= end) => {
-                let outcome = Err(AppendRefused::StorageFull);
-                self.inbox.push_back(Input::Appended { id, outcome });
-            }
-            Effect::Append { id, mut batch } => {
-                patch(&mut batch, Offset(self.tail), Generation(0));
-                self.put(batch.freeze());
-                self.feed_parked();
-                let outcome = Ok(());
-                self.inbox.push_back(Input::Appended { id, outcome });
-            }
+            Effect::Append { id, batch } => self.send(Append::Schedule(id, batch)),
+            Effect::AppendJobs { append, batch } => self.send(Append::Jobs(append, batch)),
             Effect::Closed => {}
         }
+    }
+
+    fn send(&mut self, append: Append) {
+        match &mut self.in_flight {
+            Some(in_flight) => in_flight.push_back(append),
+            None => self.land(append),
+        }
+    }
+
+    /// The oldest append in flight reaches the stream. Returns `false` if there was none.
+    pub(crate) fn land_one(&mut self) -> bool {
+        let append = self.in_flight.as_mut().and_then(VecDeque::pop_front);
+        append.map(|append| self.land(append)).is_some()
+    }
+
+    pub(crate) fn refuse_one(&mut self) {
+        if let Some(append) = self.in_flight.as_mut().and_then(VecDeque::pop_front) {
+            self.report_append(append, Err(AppendRefused::StorageFull));
+        }
+    }
+
+    fn land(&mut self, mut append: Append) {
+        if self.full_at.is_some_and(|end| self.tail >= end) {
+            return self.report_append(append, Err(AppendRefused::StorageFull));
+        }
+        let (Append::Schedule(_, batch) | Append::Jobs(_, batch)) = &mut append;
+        let first = Offset(self.tail);
+        patch(batch, first, Generation(0));
+        self.put(std::mem::take(batch).freeze());
+        self.feed_parked();
+        self.report_append(append, Ok(first));
+    }
+
+    fn report_append(&mut self, append: Append, outcome: Result<Offset, AppendRefused>) {
+        self.inbox.push_back(match append {
+            Append::Schedule(id, _) => Input::Appended { id, outcome },
+            Append::Jobs(append, _) => Input::JobsAppended { append, outcome },
+        });
     }
 
     fn find(&self, want: RecordToRead) -> RecordRead {
@@ -259,6 +316,8 @@ impl World {
             LogKind::Group => self
                 .group_log
                 .iter()
+                .filter(|(_, end)| *end > want.at)
+                .take(1)
                 .map(|(batch, _)| batch.clone())
                 .collect(),
         };
@@ -297,7 +356,7 @@ impl World {
 
     /// Runs until no input or write is pending.
     pub(crate) fn settle(&mut self) {
-        while self.report() || self.commit_one() {}
+        while self.report() || self.commit_one() || self.land_one() {}
     }
 
     /// Advances the clock and fires the timers that are due.
@@ -314,7 +373,7 @@ impl World {
         }
     }
 
-    fn next_timeout(&self) -> Option<u64> {
+    pub(crate) fn next_timeout(&self) -> Option<u64> {
         let timeout = self.groups.next_timeout().map(|due| due.0);
         let schedule = self.groups.next_schedule();
         let schedule = schedule.map(|due| due.0 + self.set_back);
@@ -328,13 +387,19 @@ impl World {
         self.committed = keep;
         self.feeds.clear();
         self.inbox.clear();
+        self.in_flight.iter_mut().for_each(VecDeque::clear);
         let mut replay = Replay::new(self.options);
         replay.set_stream_committed(Offset(self.tail));
         if let Some(end) = self.cut.take() {
             replay.cut(end);
         }
-        for (batch, _) in &self.group_log {
-            replay.batch(batch).unwrap();
+        self.replay_group_log(&mut replay);
+        if let Some(from) = replay.unindexed_from()
+            && self.omitted != Some(RecoveryStep::StreamScan)
+        {
+            for batch in self.stream.values().filter(|batch| batch.end > from) {
+                replay.stream_batch(batch.log().unwrap()).unwrap();
+            }
         }
         let appended: Vec<ScheduleId> = replay
             .in_doubt()
@@ -350,6 +415,38 @@ impl World {
         let end = self.group_log.last().map_or(Offset(0), |(_, end)| *end);
         self.groups = replay.finish(self.moment(), end, &appended);
         self.turn(Input::Timeout);
+    }
+
+    fn replay_group_log(&self, replay: &mut Replay) {
+        let mut batches = self.group_log.iter();
+        let first = batches
+            .rposition(|(batch, _)| self.recovers_from_checkpoint && Replay::is_checkpoint(batch));
+        for (batch, _) in &self.group_log[first.unwrap_or(0)..] {
+            replay.batch(batch).unwrap();
+            if let Some(range) = replay.take_earlier()
+                && self.omitted != Some(RecoveryStep::EarlierBatches)
+            {
+                let is_within = |(batch, end): &&(Bytes, Offset)| {
+                    range.start < *end && BatchHeader::parse(batch).unwrap().base() < range.end
+                };
+                for (earlier, _) in self.group_log.iter().filter(is_within) {
+                    replay.earlier_batch(earlier).unwrap();
+                }
+            }
+        }
+    }
+
+    /// Drops single records of the group log, as the broker's compaction does. Every batch must be committed.
+    pub(crate) fn thin(&mut self, keeps: impl Fn(Offset) -> bool) {
+        self.group_log.retain_mut(|(batch, _)| {
+            let records = Records::new(batch).unwrap().map(Result::unwrap);
+            let stay: Vec<bool> = records.map(|record| keeps(record.offset)).collect();
+            if stay.contains(&true) && stay.contains(&false) {
+                *batch = thin(batch, &stay).unwrap().unwrap().freeze();
+            }
+            stay.contains(&true)
+        });
+        self.committed = self.group_log.len();
     }
 
     /// Writes a checkpoint and drops the batches of the group log that nothing needs after it.
@@ -393,6 +490,16 @@ impl World {
         acks: Acks,
         schedules: Vec<NewSchedule>,
     ) -> Ticket {
+        self.control_all(control, acks, schedules, Vec::new())
+    }
+
+    pub(crate) fn control_all(
+        &mut self,
+        control: Control,
+        acks: Acks,
+        schedules: Vec<NewSchedule>,
+        jobs: Vec<JobWrite>,
+    ) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         self.turn(Input::Control {
@@ -400,6 +507,7 @@ impl World {
             control,
             acks,
             schedules,
+            jobs,
         });
         ticket
     }
@@ -460,6 +568,7 @@ pub(crate) fn poll(group: &str, holder: Holder, max_records: u32) -> Poll {
         wait_ms: 0,
         visibility_ms: 0,
         reclaim: false,
+        is_busy: false,
         worker_age_ms: 0,
         bytes_max: 0,
         record_bytes_max: 1 << 20,

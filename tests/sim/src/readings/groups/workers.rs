@@ -66,6 +66,7 @@ impl Workers {
             },
             visibility_ms,
             reclaim: machine.random.percent(10),
+            is_busy: false,
             worker_age_ms: 0,
             record_bytes_max: 1 << 20,
             bytes_max: 1 << 20,
