@@ -36,7 +36,54 @@ async function jetstream() {
   return streams.jetstream(connection);
 }
 
+// Each returns the calls that `timeCall` compares, on a queue without a worker.
+const queues = {
+  async felix() {
+    const queue = (await felix.connect()).queue(stream, { create: true });
+    return {
+      add: (id) => queue.add({ to: "ann" }, { id }),
+      status: (id) => queue.job(id).status(),
+      serve: () => void queue.worker((job) => job.json(), { concurrency: CONCURRENCY }).run(),
+      roundTrip: async () => (await queue.add({ to: "ann" })).result(),
+    };
+  },
+  async bullmq() {
+    const { Queue, QueueEvents, Worker } = await import("bullmq");
+    const connection = { host: "127.0.0.1", port: plan.redis };
+    const queue = new Queue(stream, { connection });
+    let events;
+    return {
+      add: (jobId) => queue.add("job", { to: "ann" }, { jobId }),
+      status: (id) => queue.getJobState(id),
+      serve() {
+        new Worker(stream, async (job) => job.data, { connection, concurrency: CONCURRENCY });
+        events = new QueueEvents(stream, { connection });
+        return events.waitUntilReady();
+      },
+      roundTrip: async () => (await queue.add("job", { to: "ann" })).waitUntilFinished(events),
+    };
+  },
+};
+
+async function timeCall(system, call, inFlight) {
+  const queue = await queues[system]();
+  const total = Math.ceil(count / (inFlight === 1 ? 100 : 10));
+  async function repeat(start, first, end, lanes) {
+    let next = first;
+    const lane = async () => {
+      while (next < end) await start(`job-${next++}`);
+    };
+    await Promise.all(Array.from({ length: lanes }, lane));
+  }
+  const warmUp = Math.ceil(total / 10);
+  if (call === "status") await repeat(queue.add, 0, warmUp + total, CONCURRENCY);
+  if (call === "roundTrip") await queue.serve();
+  await repeat(queue[call], 0, warmUp, inFlight);
+  await timed(total, () => repeat(queue[call], warmUp, warmUp + total, inFlight));
+}
+
 const loads = {
+  call: (system, call, inFlight) => timeCall(system, call, Number(inFlight)),
   async publish() {
     const client = await felix.connect();
     await timed(count, () => pipeline(() => client.publish(stream, payload)));
@@ -96,5 +143,5 @@ const loads = {
   },
 };
 
-await loads[process.argv[2]]();
+await loads[process.argv[2]](...process.argv.slice(3));
 process.exit();
