@@ -17,6 +17,7 @@ use crate::stream_restore::RestoreCommand;
 use crate::template::TemplateRecord;
 
 /// A requested change that is already authorised. [`crate::Catalogue::decide`] turns it into an event.
+#[expect(clippy::large_enum_variant, reason = "few exist at once")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Create a tenant without keys.

@@ -253,6 +253,14 @@ impl ActiveJob {
         }
     }
 
+    /// Whether the job's queue has refused to settle it because it was cancelled.
+    pub(super) async fn was_cancelled_before(&self, failed: &SettleFailed) -> bool {
+        match (&self.0.served.queue, failed) {
+            (Some(queue), SettleFailed::Stale { .. }) => queue.has_cancelled(self).await,
+            _ => false,
+        }
+    }
+
     pub(super) fn visibility(&self) -> Duration {
         self.0.served.visibility
     }

@@ -127,6 +127,7 @@ impl Supervisor {
         };
         if !job.is_acked_by_handler()
             && let Err(failed) = held.ack().await
+            && !job.was_cancelled_before(&failed).await
         {
             let reason = "the handler succeeded, but the job could not be acknowledged".to_owned();
             self.report(job, reason, JobFate::Unknown(failed));
@@ -147,7 +148,10 @@ impl Supervisor {
                 self.grant_wish(held, &failed).await
             }
         };
-        self.report(job, failed.reason, fate.unwrap_or_else(JobFate::Unknown));
+        match fate {
+            Err(unsettled) if job.was_cancelled_before(&unsettled).await => {}
+            fate => self.report(job, failed.reason, fate.unwrap_or_else(JobFate::Unknown)),
+        }
     }
 
     async fn grant_wish(&self, job: Job, failed: &JobFailed) -> Result<JobFate, SettleFailed> {

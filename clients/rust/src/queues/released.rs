@@ -189,7 +189,7 @@ impl Queue {
                 let kept_ms = listed
                     .entry
                     .expires_at_ms
-                    .map_or(millis(KEEP_DEFAULT), left);
+                    .map_or_else(|| millis(KEEP_DEFAULT), left);
                 is_understood &= parsed.is_some();
                 stored.extend(parsed.map(|it| (it, kept_ms)));
             }

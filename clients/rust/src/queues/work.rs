@@ -163,20 +163,33 @@ impl Queue {
     /// Ends only if the job is cancelled.
     pub(crate) async fn cancellation(&self, job: &GroupRecord) {
         sleep(WATCH_AFTER).await;
-        let get = QueueGet {
-            offset: Some(job.offset),
-            wait_ms: millis_u32(WAIT_MAX),
-            ..self.get_call(job.shard)
-        };
         loop {
-            let got = Box::pin(self.get(get.clone())).await;
-            match got.map(|got| QueueJobState::of(got.job.state)) {
+            match self.state_within(job, WAIT_MAX).await {
                 Ok(QueueJobState::Cancelled) => return,
                 Ok(state) if state.is_unfinished() => {}
                 Err(failed) if failed.retry() != Retry::Fatal => sleep(LOOK_INTERVAL).await,
                 Ok(_) | Err(_) => return pending().await,
             }
         }
+    }
+
+    pub(crate) async fn has_cancelled(&self, job: &GroupRecord) -> bool {
+        self.state_within(job, Duration::ZERO).await == Ok(QueueJobState::Cancelled)
+    }
+
+    /// A delivered job's state, once it has ended or the time has passed.
+    async fn state_within(
+        &self,
+        job: &GroupRecord,
+        wait: Duration,
+    ) -> Result<QueueJobState, CallFailed> {
+        let get = QueueGet {
+            offset: Some(job.offset),
+            wait_ms: millis_u32(wait),
+            ..self.get_call(job.shard)
+        };
+        let got = Box::pin(self.get(get)).await?;
+        Ok(QueueJobState::of(got.job.state))
     }
 
     fn note_result(&self, job: &ActiveJob, result: Option<Bytes>) {

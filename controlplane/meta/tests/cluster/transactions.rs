@@ -73,7 +73,7 @@ fn no_stream_becomes_a_queue_before_the_upgrade_is_finalized() {
         }],
         caches: vec![],
     };
-    let not_finalized = felix_meta::ClusterConflict::NotFinalized(SAFE_DEFAULTS);
+    let not_finalized = ClusterConflict::NotFinalized(SAFE_DEFAULTS);
     assert_eq!(world.run(&create).err(), Some(not_finalized.into()));
 }
 

@@ -22,7 +22,7 @@
 //! 16 scheduled    due ms, record batch v2 of one record     (key: the schedule's id, as for the next three)
 //! 17 firing       data end              from here on the record may be in the stream, at or above this offset
 //! 18 fired        at ms
-//! 19 cancelled
+//! 19 cancelled                          also ends the schedule of a queue's job that was appended
 //! 20 recurring    due ms, record batch v2 of one record, cron expression, time zone, choice for missed runs
 //! 21 advanced     due ms                the next run of a recurring schedule, or a job that is run early
 //! 22 retained     start, covers commits, count, (offset, append ms)*, keys from, count, (key, digest, offset, ms)*

@@ -292,6 +292,14 @@ impl Groups {
         core.group_log.push_flushed(at, &marker, &mut core.effects);
         if has_jobs {
             self.schedules.fire(core);
+            for group in self
+                .groups
+                .values_mut()
+                .filter(|it| !it.deferred.is_empty())
+            {
+                group.resume_deferred(core);
+                group.serve(core);
+            }
         }
         for (name, runs) in &records {
             if let Some((group, core)) = self.find(name) {
@@ -393,13 +401,14 @@ impl Group {
         self.suspect(core, &expired);
     }
 
-    /// Whether a request would settle a reserved record.
+    /// Whether a request would settle a record that a transaction has reserved, or may cancel.
     pub(super) fn must_defer(&self, core: &Core, settle: &Settle) -> bool {
         let is_reserved = |item: &Item| {
             let state = self.record_state(core, *item, settle.holder.as_ref());
             matches!(state, Ok(RecordState::Open(Phase::Reserved(_))))
+                || core.queue.intents.cancels(item.offset.0)
         };
-        !self.parked.is_empty()
+        !(self.parked.is_empty() && core.queue.intents.is_empty())
             && !matches!(settle.verb, Verb::Extend { .. } | Verb::Progress(_))
             && settle.items.iter().any(is_reserved)
     }

@@ -135,6 +135,8 @@ struct Progress {
     run: Option<RecurringRun>,
     /// What a queue must know about the record, unless the schedule recurs.
     job: Option<JobTag>,
+    /// Whether the record was added as a job. Its queue then remembers the id, and the schedules need not.
+    is_job: bool,
 }
 
 /// A run of a recurring schedule that is being appended.
@@ -387,6 +389,7 @@ impl Schedules {
         let tag = record
             .and_then(JobTag::of)
             .map(|tag| JobTag { stamp: None, ..tag });
+        schedule.progress.is_job = tag.is_some();
         let header = tag.as_ref().map(JobTag::encode);
         let header = header.as_deref().unwrap_or(id.as_bytes());
         let job = tag.unwrap_or_else(|| JobTag::named(id.clone()));
@@ -444,6 +447,8 @@ impl Schedules {
         if let Some(due) = self.next_run(&id) {
             self.commit(core, id.clone(), &ScheduleChange::Advanced { due });
             self.wait_until(&id, due.max(core.wall().plus(limits::RUN_PAUSE_MS)));
+        } else if self.by_id.get(&id).is_some_and(|it| it.progress.is_job) {
+            self.commit(core, id, &ScheduleChange::Cancelled);
         } else {
             let at = core.now();
             self.commit(core, id, &ScheduleChange::Fired { at });

@@ -121,7 +121,7 @@ impl Groups {
             let is_twice = job.id.as_ref().is_some_and(|id| !seen.insert(id));
             let earlier = self.core.queue.table.senders.find(stamp);
             let known = (earlier.map(|offset| Added::New(offset.map(Offset))))
-                .or(is_twice.then_some(Added::Exists))
+                .or_else(|| is_twice.then_some(Added::Exists))
                 .or_else(|| self.why_not_added(job.id.as_ref()?));
             appending.outcomes.push(known.unwrap_or(Added::New(None)));
             if known.is_some() {

@@ -155,6 +155,10 @@ impl Intents {
         reserved.as_ref().map(Reserved::pending).unwrap_or_default()
     }
 
+    pub(in crate::groups) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(in crate::groups) fn has(&self, producer: ProducerId) -> bool {
         self.0.contains_key(&producer)
     }

@@ -40,8 +40,7 @@ pub(super) struct Look {
     wait_ms: u64,
     /// The earliest time of an answer with an unfinished job.
     deadline: u64,
-    /// Whether a transaction was replacing the job when the look left the id's home.
-    meets_transaction: bool,
+    has_left_home: bool,
 }
 
 pub(super) fn id_of(name: Name) -> JobId {
@@ -60,8 +59,9 @@ impl Run {
     pub(super) fn new_job(&mut self, id: Option<Name>, shard: usize) -> (Pending, NewJob) {
         let serial = self.number();
         let name = id.unwrap_or(serial);
-        let delay = id.and(self.pick(&[None, None, None, Some(500), Some(3 * KEEP_MS)]));
-        let life = id.and(self.pick(&[None, None, None, Some(700), Some(KEEP_MS)]));
+        let delay = self.pick(&[None, None, None, Some(500), Some(3 * KEEP_MS)]);
+        let life = self.pick(&[None, None, None, Some(700), Some(KEEP_MS)]);
+        let (delay, life) = (id.and(delay), id.and(life));
         let expires = life.map(|life| self.now + delay.unwrap_or(0) + life);
         let job = NewJob {
             id: id.map(id_of),
@@ -201,7 +201,7 @@ impl Run {
                 call: self.begin(name, Call::Look),
                 wait_ms,
                 deadline: 0,
-                meets_transaction: false,
+                has_left_home: false,
             };
             self.send_look(shard, look);
         }
@@ -232,7 +232,7 @@ impl Run {
         if let Some(elsewhere) = found.elsewhere {
             self.note("found elsewhere", true);
             self.pointers.insert(name, elsewhere as usize);
-            look.meets_transaction = self.is_in_transaction(name);
+            look.has_left_home = true;
             return self.send_look(elsewhere as usize, look);
         }
         let answer = self.answer_in(shard, &found);
@@ -244,8 +244,7 @@ impl Run {
             if phase == Phase::Unfinished && self.now < look.deadline {
                 self.fail(format!("a wait for {name} ended early"));
             }
-            // The shard that an id has left shows the dead letter that was replaced as cancelled.
-            if phase == Phase::Cancelled && look.meets_transaction {
+            if look.has_left_home && self.may_be_replaced(look.call, answer) {
                 return self.end(look.call, Answer::Refused);
             }
         }
@@ -283,6 +282,9 @@ impl Run {
             return self.end(call, Answer::Refused);
         };
         let answer = self.answer_in(shard, &found);
+        if self.may_be_replaced(call, answer) {
+            return self.end(call, Answer::Unknown);
+        }
         // The answer has no result.
         let is_done = matches!(answer, Answer::Found(_, Phase::Done { .. }));
         self.end(call, if is_done { Answer::Refused } else { answer });

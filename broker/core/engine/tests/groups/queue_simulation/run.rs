@@ -69,6 +69,8 @@ pub(super) struct Run {
     pub(super) senders: Vec<Sender>,
     /// The shard that each id pointed to when it was last read.
     pub(super) pointers: BTreeMap<Name, usize>,
+    /// For each id, a number that was drawn when a transaction last added it.
+    pub(super) transacted: BTreeMap<Name, u64>,
     /// For each name, a number that was drawn when it last got a new job.
     pub(super) replaced: BTreeMap<Name, u64>,
     pub(super) claims: Vec<Claim>,
@@ -99,6 +101,7 @@ impl Run {
             serials: vec![Vec::new(); count],
             senders: (0..2 * count).map(|it| Sender::new(it % count)).collect(),
             pointers: BTreeMap::new(),
+            transacted: BTreeMap::new(),
             replaced: BTreeMap::new(),
             claims: Vec::new(),
             transactions: BTreeMap::new(),
@@ -237,7 +240,7 @@ impl Run {
             for (ticket, reply) in std::mem::take(&mut self.shards[shard].answers) {
                 let asked = self.asked.remove(&(shard, ticket));
                 self.trace(format_args!("shard {shard}: {ticket:?} got {reply:?}"));
-                self.answered(shard, asked.expect("a request has one answer"), reply);
+                self.answered(shard, &asked.expect("a request has one answer"), reply);
                 has_answers = true;
             }
         }
@@ -259,8 +262,8 @@ impl Run {
         }
     }
 
-    fn answered(&mut self, shard: usize, asked: Asked, reply: GroupReply) {
-        match asked {
+    fn answered(&mut self, shard: usize, asked: &Asked, reply: GroupReply) {
+        match *asked {
             Asked::Add { sender, attempt } => self.added(sender, attempt, reply),
             Asked::LateAdd => self.note("stale add", matches!(reply, GroupReply::Refused(_))),
             Asked::Look(look) => self.looked(shard, look, reply),

@@ -9,7 +9,7 @@ use felix_model::transaction::{Outcome, Step};
 
 use super::Twin;
 use super::clients::id_of;
-use super::model::{Answer, Call};
+use super::model::{Answer, Call, Phase};
 use super::run::{Asked, Name, Pending, Run, bytes_of};
 use crate::groups::queue::{GROUP, write};
 use crate::groups::world::{BEGIN, control, name};
@@ -114,9 +114,12 @@ impl Run {
         transaction.added = Some((id, shard));
     }
 
-    pub(super) fn is_in_transaction(&self, id: Name) -> bool {
+    /// A transaction discards a dead letter on one shard, and adds its successor on another. A call that overlaps the
+    /// transaction may come between the two, and so find the old job cancelled.
+    pub(super) fn may_be_replaced(&self, (id, began): Pending, answer: Answer) -> bool {
         let mut added = self.transactions.values().filter_map(|it| it.added);
-        added.any(|(added, _)| added == id)
+        matches!(answer, Answer::Found(_, Phase::Cancelled))
+            && (added.any(|(added, _)| added == id) || self.transacted.get(&id) > Some(&began))
     }
 
     pub(super) fn advance_any_transaction(&mut self) {
@@ -211,6 +214,8 @@ impl Run {
             );
         }
         if let Some((id, shard)) = transaction.added.filter(|_| is_committed) {
+            let number = self.number();
+            self.transacted.insert(id, number);
             self.pointers.remove(&id);
             self.pointers
                 .extend((shard != self.home(id)).then_some((id, shard)));
