@@ -52,6 +52,7 @@ remedies! {
     // Upgrades
     Finalize => "upgrade every broker, then run `felixctl cluster finalize`",
     UpgradeStopped => "upgrade to release 55996a6f first, or stop all hosts and start them with the new release",
+    AdoptQueue { name } => "adopt it with `felixctl queue create {name}`",
     ConfirmRetention => "confirm with `felixctl stream set STREAM --retention-covers-commits`",
 
     // Setting hosts up
@@ -144,6 +145,7 @@ remedies! {
     UseRoles => "use `felixctl rbac`",
     UseLocalConsole => "run `felixctl console`",
     CreateCache { name } => "run `felixctl cache create {name}`",
+    ChangeKeep { name } => "change it with `felixctl queue create {name} --keep TIME`",
     ReadLargeBatch => "read it with `felixctl read`, and move the consumer past it",
     AbortTransaction => "end it with `felixctl transaction abort`",
 }

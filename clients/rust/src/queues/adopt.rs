@@ -2,6 +2,7 @@
 //!
 //! A shard keeps what it already knows, and the cache goes last. So any step can be repeated, also by several programs.
 
+use felix_model::Remedy;
 use felix_wire::error::Code;
 use felix_wire::extension::requests::{AdoptedJob, List, NOT_ADOPTED, QueueAdopt};
 use serde_json::json;
@@ -59,8 +60,9 @@ impl Queue {
                 let name = self.name();
                 refused.message = format!(
                     "an older release made the queue {name}, and this program cannot adopt it ({}); \
-                     ask an administrator to run `felixctl queue create {name}`",
-                    refused.message
+                     ask an administrator to {}",
+                    refused.message,
+                    Remedy::AdoptQueue { name }
                 );
                 refused.reason = Some(NOT_ADOPTED.to_owned());
                 Err(refused.into())

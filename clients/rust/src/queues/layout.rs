@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use felix_model::Remedy;
 use felix_model::routing::job_home;
 use felix_wire::error::{Code, Failure};
 use tokio::time::Instant;
@@ -122,9 +123,9 @@ impl Queue {
                 && !self.0.has_warned_of_keep.swap(true, Relaxed)
             {
                 tracing::warn!(
-                    "the queue {name} keeps its jobs for {:?}, so this program's keep of {keep:?} has no effect; \
-                     change it with `felixctl queue create {name} --keep`",
-                    queue.keep
+                    "the queue {name} keeps its jobs for {:?}, so this program's keep of {keep:?} has no effect; {}",
+                    queue.keep,
+                    Remedy::ChangeKeep { name }
                 );
             }
         }

@@ -60,9 +60,10 @@ fn check_catalogue(shared: &BrokerContext, spec: &StreamSpec, needs: Needs) -> R
     if cache.is_none() {
         return Ok(());
     }
-    let message = format!(
-        "queue `{name}` is from an earlier release; adopt it with `felixctl queue create {name}`"
-    );
+    let remedy = Remedy::AdoptQueue {
+        name: name.as_str(),
+    };
+    let message = format!("queue `{name}` is from an earlier release; {remedy}");
     Err(invalid(NOT_ADOPTED, message))
 }
 
