@@ -408,7 +408,7 @@ impl Group {
             matches!(state, Ok(RecordState::Open(Phase::Reserved(_))))
                 || core.queue.intents.cancels(item.offset.0)
         };
-        !(self.parked.is_empty() && core.queue.intents.is_empty())
+        (!self.parked.is_empty() || !core.queue.intents.is_empty())
             && !matches!(settle.verb, Verb::Extend { .. } | Verb::Progress(_))
             && settle.items.iter().any(is_reserved)
     }
