@@ -99,7 +99,7 @@ export type BrokerSpec = {
   node_id: string;
   /** The share of a divided backup that was restored into its data directory. */
   restored_share?: Share | null;
-  /** Whether it has the records of a cluster that is not formed yet, or expects no other broker that could have them. */
+  /** Whether its data directory holds a stream or a cache. */
   standalone_data?: boolean;
   /** Its failure domain. The replicas of a shard are spread over zones. */
   zone?: string | null;
