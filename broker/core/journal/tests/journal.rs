@@ -262,7 +262,8 @@ fn a_failed_write_drops_the_queue_and_the_caller_resumes_at_its_offset() {
     let journal = start(&disk);
     let (handle, told) = open(&journal, "/a", SyncMode::OnCommit, 1 << 20);
     write(&handle, 0..2);
-    told.wait(|event| *event == Event::Flushed(2));
+    // The event `Flushed` comes before the durable mark is written, and the gate must not catch that write.
+    assert_eq!(handle.flush(), Ok(Offset(2)));
     let gate = Arc::new(Gate::default());
     gate.close_for(&disk, CallKind::Write, "/a");
     write(&handle, 2..3);
