@@ -226,6 +226,7 @@ def test_every_query_of_the_dashboard_is_answered_with_points(stack):
     def use_everything():
         stack.installed("cache", "put", "config", "shown", "yes")
         stack.installed("pub", "orders", "counted")
+        stack.installed("queue", "add", "emails", "waiting")
         in_kafka(stack)
         drawn(stack)
 
@@ -234,6 +235,7 @@ def test_every_query_of_the_dashboard_is_answered_with_points(stack):
         wanted = [query for panel in queries().values() for query in panel if "felix_meta_raft_" not in query]
         return [query for query in wanted if not asked(stack, query)]
 
+    stack.installed("queue", "create", "emails")
     use_everything()
     until(lambda: nothing(without_points()), "points for every query")
 
