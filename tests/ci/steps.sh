@@ -39,7 +39,7 @@ step instructions     full       cpu     85 'cc valgrind' with_pinned_rust tests
 step python-quick     quick-only python  30 'programs python faketime promtool' python_tests 2 'quick and not long' .
 step python           full       python  80 "$python_tools" python_tests 2 'not long and not cargo' .
 
-step our-package      full       others  25 'programs bindings django faketime' our_package_tests
+step our-package      full       others  35 'programs bindings django faketime' our_package_tests
 step typescript       quick      others  10 typescript npm --prefix clients/typescript test
 step identity         full       others  20 'programs identity chromium nginx' node_tests tests/adapters/identity
 step browsers         full       others  60 'programs identity typescript chromium firefox' node_tests tests/adapters/browser
