@@ -18,7 +18,7 @@ Bindings = dict[str, str]
 # These private bases decide whether an `operation` blocks or is awaited.
 MARKERS = {"Blocking", "Async"}
 # Only the package can call a constructor that takes one of these.
-INTERNAL_PARAMETERS = {"handle", "row"}
+INTERNAL_PARAMETERS = {"connection", "handle", "row"}
 # CHANGELOG.md has the upgrade step for this.
 CHANGED = "Connection.offset_for_time(shard=0)"
 
