@@ -18,6 +18,8 @@ from compat.release import LAST_RELEASE, ROOT
 PACKAGES = ("clients/typescript", "clients/node")
 # The endings of the names of the types that users fill in.
 INPUTS = ("Options", "Settings", "Policy")
+# A released declaration, and what it has become. CHANGELOG.md has the upgrade step.
+CHANGED = ('| "cancelled" | "unknown";', '| "cancelled" | "expired" | "unknown";')
 HELPERS = """
 type Holds<T extends true> = T;
 type Fits<A, B> = [A] extends [B] ? true : false;
@@ -95,6 +97,8 @@ def compare(package: str, work: Path) -> dict[str, list[str]]:
     # Private members would make two copies of the same class incompatible.
     for file in work.glob("*/dist/**/*.d.ts"):
         file.write_text(re.sub(r"^ *(#private|private|protected)\b.*;$", "", file.read_text(), flags=re.M))
+    for file in work.glob("Old/dist/jobs.d.ts"):
+        file.write_text(file.read_text().replace(*CHANGED))
     old, new = entry_points(work / "Old"), entry_points(work / "New")
     return {name: check(work, old[name], new[name]) if name in new else ["removed"] for name in old}
 
