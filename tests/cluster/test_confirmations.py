@@ -45,6 +45,7 @@ KEEPS_RECORDS = table("""
     keys: ls, stage, activate
     namespace: ls, info, create
     namespace template: ls, show, set, open
+    queue: ls, job, jobs, pause, resume
     quota: ls, usage
     rbac: actions
     rbac grouping: ls, add
@@ -68,6 +69,7 @@ CHANGES_WHAT_IT_NAMES = table("""
     counter: rm
     group: ack, nack
     group jobs: cancel
+    queue: add, cancel, retry
     schedule: add
 """)
 
@@ -108,6 +110,12 @@ ASKS = {
     "group delete": {"{stream} g": "repeats every finished job"},
     "group seek": {"{stream} g --to earliest": "repeats 1 finished job", "{stream} g --to latest": "drops 1 unfinished job"},
     "namespace rm": {"{namespace}": "its streams"},
+    "queue create": {
+        "{queue} --keep 1h": "the ids and results",
+        "{queue} --remove-finished": "the records, ids and results",
+        "{queue} --group other": "may run finished jobs again",
+    },
+    "queue rm": {"{queue}": "its unfinished jobs"},
     "quota set": {"--of-namespace {namespace} --stream-retention-bytes 1GiB": "the oldest records"},
     "schedule cancel": {"{stream} --added-by p:dev": "every scheduled record"},
     "stream purge": {"{stream}": "every record"},
@@ -130,6 +138,7 @@ HARMLESS_SETTINGS = {
     "cache set": "--replication --consistency --sync",
     "group policy": "--attempts --backoff --backoff-max --multiplier --jitter --reset",
     "group settings": "--shared --max-running --rate --no-limits",
+    "queue create": "--shards --replication --consistency",
     "quota set": """--of-principal --publish-bytes-per-second --publish-records-per-second --subscriptions --connections
         --cache-bytes --counters --storage-bytes --shards --topic-retention""",
     "stream set": """--history --local-retention --local-retention-size --spread-keyless --replication --consistency
@@ -167,6 +176,8 @@ def test_without_yes_a_command_says_what_it_would_destroy_or_repeat_and_changes_
     stream = single.create_stream()
     names = {"stream": stream, "cache": single.create_cache(), "namespace": single.namespace}
     names |= {"compacted": single.create_stream(cleanup="compact"), "memory": single.create_stream(durable=False)}
+    names["queue"] = single.create_stream()
+    single.run("queue", "create", names["queue"])
     for name in stream, names["compacted"]:
         single.request("PATCH", f"{single.path()}/streams/{name}", {"retention": {"max_age_seconds": 86400}})
     single.publish(stream, ["finished", "waiting"])
