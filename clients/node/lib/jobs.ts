@@ -81,8 +81,19 @@ export class QueueJob extends Job {
     this.#where = where;
   }
 
-  /** Reports this attempt's progress, as any JSON value. Other programs see it in the job's status. */
-  async progress(progress: unknown, options?: CallOptions): Promise<void> {
+  /**
+   * Reports this attempt's progress, as any JSON value. Other programs see it in the job's status.
+   *
+   * You need not await it. A failure is then ignored.
+   */
+  progress(progress: unknown, options?: CallOptions): Promise<void> {
+    const reporting = this.#report(progress, options);
+    // An unhandled rejection, as after a cancellation, would end the process with all its other jobs.
+    reporting.catch(() => {});
+    return reporting;
+  }
+
+  async #report(progress: unknown, options?: CallOptions): Promise<void> {
     const args = { ...this.#where, ...this.claim, progress: encoded(progress, "progress") };
     await this.#connection.call("queue.progress", args, options?.signal);
   }

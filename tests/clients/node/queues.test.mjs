@@ -2,11 +2,19 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { after, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { connect, RejectJob, transactional } from "@felix/node";
 
 const client = await connect();
 after(() => client.close());
 const quiet = { logger: { warn() {} } };
+
+/** Resolves with the data of the jobs that ran. Each job's result is its data. */
+async function runAll(queue) {
+  const ran = [];
+  await queue.worker((job) => ran.push(job.json()) && job.json()).runUntilEmpty();
+  return ran;
+}
 
 test("a job has an id, a status, progress and a result", async () => {
   const queue = client.queue("emails", { create: true });
@@ -115,17 +123,100 @@ test("a job expires, its id takes a new job, and retry runs that now", async () 
   assert.deepEqual(stream.queue, { group: "workers", keepMs: 60_000, removesFinished: true });
 });
 
-test("cancelling a job aborts its handler's signal, and is no failure", async () => {
-  const [queue, failures] = [client.queue("cancelled", { create: true }), []];
+test("an id lives as long as its job, and then for keep", async () => {
+  const queue = client.queue("brief", { create: true, keepMs: 1000 });
+  const [job, witness] = await queue.addMany([{ data: "first", id: "j" }, { data: "witness", id: "w" }]);
+  await witness.cancel();
+  while ((await witness.status()).state !== "unknown") await setTimeout(50);
+  assert.deepEqual([(await queue.add("second", { id: "j" })).added, (await job.status()).state], [false, "waiting"]);
+  const beforeTheEnd = performance.now();
+  assert.deepEqual(await runAll(queue), ["first"]);
+  while (!(await queue.add("third", { id: "j" })).added) await setTimeout(50);
+  assert.ok(performance.now() - beforeTheEnd >= 1000);
+});
+
+test("a cancelled or dead job is replaced by the next with its id, and a done one is not", async () => {
+  const [queue, ids] = [client.queue("replaced", { create: true }), ["cancelled", "dead", "done"]];
+  const [cancelled] = await queue.addMany(ids.map((id) => ({ data: "first", id })));
+  await cancelled.cancel();
+  await queue.worker((job) => (job.id === "dead" ? new RejectJob("bad data") : job.json()), quiet).runUntilEmpty();
+  const jobs = await queue.addMany(ids.map((id) => ({ data: "corrected", id })));
+  assert.deepEqual([jobs.map((job) => job.added), await runAll(queue)], [[true, true, false], ["corrected", "corrected"]]);
+  assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), ["corrected", "corrected", "first"]);
+});
+
+test("the jobs of a transaction keep their order, with and without ids", async () => {
+  const queue = client.queue("committed", { create: true });
+  const numbers = Array.from({ length: 20 }, (_, number) => number);
+  for (const number of numbers.filter((it) => it % 2 === 0)) {
+    await client.transact((txn) => {
+      txn.addJob(queue, number, { key: "k", id: `id-${number}` });
+      txn.addJob(queue, number + 1, { key: "k" });
+    });
+  }
+  assert.deepEqual(await runAll(queue), numbers);
+});
+
+test("a dead job that runs again shows no progress of its dead attempt", async () => {
+  const queue = client.queue("redriven", { create: true });
   const job = await queue.add(1);
-  const handle = async (_, { signal }) => {
-    await Promise.all([once(signal, "abort"), job.cancel()]);
-    worker.stop();
-    signal.throwIfAborted();
+  await queue.worker((running) => running.progress("half").then(() => new RejectJob("broken")), quiet).runUntilEmpty();
+  assert.equal((await job.status()).progress, "half");
+  await queue.group.redrive();
+  await runAll(queue);
+  assert.deepEqual(await job.status(), { state: "done", attempts: 1, progress: null, error: null, dueMs: null });
+});
+
+test("an account that may only publish follows its own jobs, and no others", async () => {
+  const queue = client.queue("own", { create: true });
+  const other = await queue.add("other");
+  const web = await connect({ token: process.env.PUBLISHER_TOKEN });
+  try {
+    const job = await web.queue("own").add("own");
+    assert.equal((await job.status()).state, "waiting");
+    assert.deepEqual(await Promise.all([job.result(), runAll(queue)]), ["own", ["other", "own"]]);
+    for (const call of ["status", "result", "cancel"]) await assert.rejects(web.queue("own").job(other.id)[call](), { code: "forbidden" });
+  } finally {
+    await web.close();
+  }
+});
+
+test("a test can run a queue's delayed job at once, and gets the error of a handler that always throws", async () => {
+  const queue = client.queue("tested", { create: true });
+  const job = await queue.add("later", { delayMs: 3_600_000 });
+  await queue.worker((running) => running.json()).runUntilEmpty({ skipDelays: true });
+  assert.equal(await job.result(), "later");
+  await queue.add("crashes");
+  await assert.rejects(queue.worker(() => Promise.reject(new RangeError()), quiet).runUntilEmpty({ raiseErrors: true }), RangeError);
+});
+
+for (const kind of ["worker", "transactionalWorker"]) {
+  test(`cancelling a job aborts the signal of a ${kind}'s handler, and is no failure`, async () => {
+    const [queue, failures] = [client.queue(`cancelled-${kind}`, { create: true }), []];
+    const job = await queue.add(1);
+    const handle = async (...given) => {
+      const { signal } = given.at(-1);
+      await Promise.all([once(signal, "abort"), job.cancel()]);
+      worker.stop();
+      signal.throwIfAborted();
+    };
+    const worker = queue[kind](handle, { onFailure: (failure) => failures.push(failure) });
+    await worker.run();
+    assert.deepEqual([(await job.status()).state, failures], ["cancelled", []]);
+  });
+}
+
+test("a progress report that is not awaited and comes too late does not end the process", async () => {
+  const queue = client.queue("unawaited", { create: true });
+  const [cancelled, other] = await queue.addMany([{ data: 1 }, { data: 2 }]);
+  const handle = async (job) => {
+    if (job.id !== cancelled.id) return job.json();
+    await cancelled.cancel();
+    job.progress("ignored");
+    await assert.rejects(job.progress("awaited"), { code: "stale_claim" });
   };
-  const worker = queue.worker(handle, { onFailure: (failure) => failures.push(failure) });
-  await worker.run();
-  assert.deepEqual([(await job.status()).state, failures], ["cancelled", []]);
+  await queue.worker(handle).runUntilEmpty({ raiseErrors: true });
+  assert.equal(await other.result(), 2);
 });
 
 test("a transactional handler has an id, progress and a result, also beside a plain one", async () => {
