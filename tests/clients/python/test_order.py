@@ -23,6 +23,26 @@ async def test_calls_that_are_not_awaited_one_by_one_take_effect_in_order(dev):
             assert offsets == sorted(offsets)
 
 
+async def test_jobs_that_are_not_awaited_keep_their_order_through_a_failover(cluster, monkeypatch):
+    monkeypatch.setenv("HOME", cluster.environment["HOME"])
+    async with await felix.connect_async() as adder:
+        queue = adder.queue("jobs", create=True)
+        await queue.add(-1, key="k")
+        killing, adds = asyncio.create_task(asyncio.to_thread(cluster.kill, cluster.leader("jobs"))), []
+        # Go on until the new leader has answered an add that was made after the kill.
+        late = None
+        while not (late and late.done()):
+            number = len(adds)
+            adds.append(asyncio.create_task(queue.add(number, key="k", id=f"id-{number}" if number % 2 else None)))
+            late = late or (adds[-1] if killing.done() else None)
+            await asyncio.wait(adds[-1:], timeout=0.02)
+        assert all(job.added for job in await asyncio.gather(*adds))
+    ran = []
+    with felix.connect() as client:
+        client.queue("jobs").worker(lambda job: ran.append(job.json())).run_until_empty()
+    assert ran == list(range(-1, len(adds)))
+
+
 async def test_conditional_publishes_keep_their_place_among_the_others(dev):
     stream = dev.stream(shards=1, **ONE_COPY)
     async with await felix.connect_async() as client:

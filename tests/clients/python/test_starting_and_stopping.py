@@ -2,6 +2,8 @@
 
 import asyncio
 import contextvars
+import subprocess
+import sys
 import time
 
 import felix
@@ -10,6 +12,23 @@ import pytest
 from rig.waiting import PATIENCE, until
 
 TENANT = contextvars.ContextVar("tenant", default=None)
+
+CHECKPOINTING = """
+import felix
+from rig.waiting import until
+
+def handle(job):
+    print("working", flush=True)
+    try:
+        until(lambda: job.is_stopping)
+        until(lambda: job.is_cancelled)
+    finally:
+        queue.add("checkpoint", id="checkpoint")
+
+with felix.connect() as client:
+    queue = client.queue("jobs")
+    queue.worker(handle, grace=0.1).run()
+"""
 
 
 def waiting_attempts(group):
@@ -21,6 +40,29 @@ def test_each_attempt_has_a_fresh_context(client, stream):
     seen = []
     client.group(stream, "g").worker(lambda job: seen.append(TENANT.get()) or TENANT.set(job.text())).run_until_empty()
     assert seen == [None, None]
+
+
+async def test_each_task_starts_with_the_context_of_the_workers_caller(client, stream):
+    client.publish_batch(stream, ["ann", "bob"])
+    seen = []
+
+    async def handle(job):
+        seen.append(TENANT.get())
+        TENANT.set(job.text())
+
+    TENANT.set("caller")
+    async with await felix.connect_async() as own:
+        await own.group(stream, "g").worker(handle).run_until_empty()
+    assert seen == ["caller", "caller"]
+
+
+def test_a_handler_hears_of_sigterm_and_its_cleanup_has_an_open_client(client):
+    queue = client.queue("jobs", create=True)
+    queue.add("long", id="long")
+    with subprocess.Popen([sys.executable, "-c", CHECKPOINTING], stdout=subprocess.PIPE) as working:
+        working.stdout.readline()
+        working.terminate()
+    assert (working.returncode, [job.id for job in queue.jobs("waiting").jobs]) == (0, ["long", "checkpoint"])
 
 
 @pytest.mark.parametrize("kind", ["worker", "transactional_worker"])
