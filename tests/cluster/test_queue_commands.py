@@ -2,7 +2,15 @@
 
 import json
 
+from adapters.kafka.clients.rows import fresh
+
 UNAVAILABLE = 5
+
+
+def test_a_new_queue_of_several_shards_spreads_jobs_that_have_no_key(shared):
+    queue = fresh("queue")
+    shared.run("queue", "create", queue, "--shards", 3)
+    assert shared.json("stream", "info", queue)["spread_keyless"]
 
 
 def test_queue_ls_counts_the_other_queues_while_a_shard_is_down(start):

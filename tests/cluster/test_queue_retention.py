@@ -66,6 +66,7 @@ def test_a_queue_at_its_size_limit_refuses_jobs_until_some_have_finished(shared_
     shared_single.run("stream", "set", queue, "--retention-size", "1MiB", "--yes")
     assert "size limit" in shared_single.attempt("queue", "add", queue, "job").stderr
     assert "size limit" in shared_single.attempt("pub", queue, "job").stderr
+    assert "size limit" in shared_single.attempt("commit", queue, "entity", "job").stderr
     log = connect(shared_single, shared_single.topic(queue))
     assert log.produce(protocol.batch([(1, b"job")]))["error"] == POLICY_VIOLATION
     finish(shared_single, queue, 4)

@@ -24,6 +24,7 @@ use crate::keyed::CommitSlots;
 use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT, JOB_WAITS_MAX};
 use crate::line::NearLine;
 use crate::publish::OwnProducers;
+use crate::queues::OpenQueues;
 use crate::token::TokenSource;
 use crate::transactions::{Ids, Widths};
 use crate::transport::Dialer;
@@ -55,6 +56,7 @@ pub(crate) struct Inner {
     pub(crate) active_jobs: ActiveJobs,
     /// The room for calls that wait for a job's end.
     pub(crate) job_waits: Arc<Semaphore>,
+    pub(crate) queues: OpenQueues,
     pub(crate) transactional_ids: Ids,
     pub(crate) widths: Widths,
     /// Becomes true when the client closes. Each lock keeps a receiver until it is released, and each queue until its
@@ -191,6 +193,7 @@ impl Inner {
             redirects: Mutex::default(),
             commit_slots: CommitSlots::default(),
             active_jobs: ActiveJobs::default(),
+            queues: OpenQueues::default(),
             job_waits: Arc::new(Semaphore::new(JOB_WAITS_MAX)),
             transactional_ids: Ids::default(),
             widths: Widths::default(),

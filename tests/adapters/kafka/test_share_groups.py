@@ -67,6 +67,26 @@ def test_an_existing_group_keeps_its_position_and_its_order_by_key(shared):
     assert member.take(1) == [(1, b"second", 1)]
 
 
+def test_only_the_record_that_kills_its_consumer_becomes_a_dead_letter(shared):
+    queue = Queue(shared)
+    queue.felixctl("create")
+    queue.add(*(b"killer" if number == 3 else b"good" for number in range(12)))
+    for _ in range(5):
+        # The consumer dies with all its records when it gets the killer.
+        with Wire(shared) as wire:
+            member = queue.member(wire)
+
+            def meets_the_killer(member=member):
+                records = member.fetch(most=8)["records"]
+                if any(value == b"killer" for _, value, _ in records):
+                    return True
+                for offset, _, _ in records:
+                    member.acknowledge((offset, offset, [ACCEPT]))
+
+            until(meets_the_killer)
+    assert [it["offset"] for it in until(lambda: queue.felixctl("dead-letters ls")["items"])] == [3]
+
+
 def test_native_workers_keep_the_order_by_key_in_a_group_that_a_share_consumer_created(shared):
     queue = Queue(shared)
     member = queue.member()

@@ -83,6 +83,18 @@ def test_a_running_handler_learns_that_its_job_was_cancelled(queue, is_transacti
     assert (job.status().state, after.result(PATIENCE), failures) == ("cancelled", "after", [])
 
 
+def test_a_handler_is_asked_to_stop_when_its_worker_has_lost_the_claim(dev, client, stream):
+    client.publish(stream, "job")
+    failures = []
+
+    def handle(job):
+        dev.felixctl("group", "seek", stream, "workers", "--to", "latest", "--yes")
+        until(lambda: job.is_cancelled, "the cancellation")
+
+    client.group(stream, "workers").worker(handle, visibility=1, on_failure=failures.append).run_until_empty()
+    assert [it.reason for it in failures] == ["the worker lost its claim, and asked the handler to stop"]
+
+
 async def test_an_asyncio_handler_is_cancelled_with_its_job(dev):
     async with await felix.connect_async() as client:
         queue, seen, failures = client.queue("jobs", create=True), asyncio.Queue(), []
@@ -101,6 +113,37 @@ async def test_an_asyncio_handler_is_cancelled_with_its_job(dev):
         worker.stop()
         await working
         assert failures == []
+
+
+async def test_a_result_that_the_broker_refuses_costs_no_other_job_its_result(dev):
+    async with await felix.connect_async() as client:
+        queue, together = client.queue("jobs", create=True), asyncio.Barrier(8)
+        jobs = await queue.add_many(list(range(8)))
+
+        async def handle(job):
+            if job.json() == 0:
+                # The worker has read the limit before, so only the broker knows that a result is too large.
+                await asyncio.to_thread(dev.felixctl, "stream", "set", "jobs", "--max-record-size", "1KiB")
+            await together.wait()
+            return "x" * 2000 if job.json() == 4 else "ok"
+
+        await queue.worker(handle, concurrency=8).run_until_empty()
+        with pytest.raises(felix.FelixError, match="refused to store"):
+            await jobs.pop(4).result(PATIENCE)
+        assert [await job.result(PATIENCE) for job in jobs] == ["ok"] * 7
+
+
+def test_a_worker_says_that_its_queue_is_gone(dev, client, caplog):
+    queue = client.queue("jobs", create=True)
+    job, worker = queue.add(1), queue.worker(lambda _: None)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(worker.run)
+        try:
+            job.result(PATIENCE)
+            dev.felixctl("queue", "rm", "jobs", "--yes")
+            until(lambda: "the stream is gone" in caplog.text, "the warning")
+        finally:
+            worker.stop()
 
 
 def test_a_job_that_has_not_started_in_time_expires_and_one_that_has_goes_on(queue):

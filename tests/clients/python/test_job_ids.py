@@ -1,6 +1,7 @@
 """One id is one job, and jobs join their queue in the order of the calls."""
 
 import asyncio
+import itertools
 import os
 import subprocess
 import sys
@@ -97,6 +98,63 @@ async def test_adds_that_are_not_awaited_keep_their_order(dev, client, shards, c
         queue = adder.queue(name)
         await asyncio.gather(*[queue.add(it, key="k", id=f"id-{it}" if it % 3 else None) for it in range(count)])
     assert run_all(client.queue(name)) == list(range(count))
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_calls_on_one_id_that_are_not_awaited_keep_their_order(dev, client, key):
+    name = dev.stream(shards=3)
+    async with await felix.connect_async() as adder:
+        queue = adder.queue(name)
+
+        async def replace(id):
+            job = queue.job(id)
+            calls = queue.add("old", id=id, key=key), job.cancel(), queue.add(id, id=id, key=key), job.status()
+            first, is_cancelled, second, status = await asyncio.gather(*calls)
+            return first.added, is_cancelled, second.added, status.state
+
+        assert await asyncio.gather(*map(replace, "abcdef")) == [(True, True, True, "waiting")] * 6
+    assert sorted(run_all(client.queue(name))) == list("abcdef")
+
+
+async def test_the_handles_of_one_queue_share_the_order_of_a_key(dev, client):
+    async with await felix.connect_async() as adder:
+        handles = adder.queue("jobs", create=True), adder.queue("jobs", create=True, results=False)
+        await asyncio.gather(*[handles[it % 2].add(it, key="k") for it in range(40)])
+    assert run_all(client.queue("jobs")) == list(range(40))
+
+
+def test_add_many_keeps_the_first_job_of_a_repeated_id_whatever_their_keys(dev, client):
+    queue = client.queue(dev.stream(shards=3))
+    for key in "abcdef":
+        jobs = queue.add_many([felix.NewJob("first", id=f"id-{key}", key=key), felix.NewJob("second", id=f"id-{key}")])
+        assert [job.added for job in jobs] == [True, False]
+    assert run_all(queue) == ["first"] * 6
+
+
+def test_the_id_of_a_purged_job_is_free(dev, client):
+    queue = client.queue("jobs", create=True)
+    queue.add("purged", id="j")
+    dev.felixctl("stream", "purge", "jobs", "--yes")
+    assert queue.add("new", id="j").added
+    assert run_all(queue) == ["new"]
+
+
+@pytest.mark.parametrize(("delay", "state"), [(None, "waiting"), (DAY, "scheduled")])
+def test_a_recurring_schedule_cannot_take_the_id_of_a_job(client, delay, state):
+    queue = client.queue("jobs", create=True)
+    job = queue.add(1, id="report", delay=delay)
+    with pytest.raises(felix.FelixError, match="a job of the queue has this id"):
+        client.schedule(queue.name).add_recurring("report", "0 0 1 1 *", "run")
+    assert job.status().state == state
+
+
+def test_a_job_that_replaces_one_of_another_key_runs_before_the_later_jobs_of_its_key(dev, client):
+    queue = client.queue(dev.stream(shards=3))
+    # Among these are ids whose home has the new key, but not the old one.
+    for old, new in itertools.permutations("abcd", 2):
+        queue.add("cancelled", id=old + new, key=old).cancel()
+        queue.add_many([felix.NewJob(1, id=old + new, key=new), felix.NewJob(2, key=new)])
+        assert run_all(queue) == [1, 2], (old, new)
 
 
 def test_the_jobs_of_a_transaction_keep_their_order_with_and_without_ids(client, queue):

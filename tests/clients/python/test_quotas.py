@@ -16,6 +16,8 @@ from rig.waiting import PATIENCE, nothing, until
 
 NOT_LEADER_OR_FOLLOWER, POLICY_VIOLATION, THROTTLING_QUOTA_EXCEEDED, ACCEPT = 6, 44, 89, 1
 HOUR = 3600
+# The reserve of a quota holds two such results.
+LARGE = "x" * 900_000
 
 # Reads, and the calls that only brokers make.
 STORES_NOTHING = """
@@ -311,3 +313,76 @@ def test_a_job_whose_transaction_publishes_waits_for_room_without_using_an_attem
             lambda txn, _: txn.publish("results", "done"), timeout=2, on_failure=make_room
         ).run_until_empty()
     assert (set(fates), single.read("results").count("done")) == ({"released"}, 1)
+
+
+def test_a_progress_that_a_quota_refuses_does_not_fail_its_job(single, monkeypatch, caplog):
+    monkeypatch.setenv("HOME", single.environment["HOME"])
+    with felix.connect(request_timeout=2) as client:
+        queue, failures = client.queue("jobs", create=True), []
+        job = queue.add(1)
+
+        def handle(running):
+            single.run("quota", "set", "--storage-bytes", 1)
+            until(lambda: running.progress("x" * 500_000) or "progress" in caplog.text, "the reserve to be used up")
+            single.run("quota", "set", "--storage-bytes", "1GiB")
+
+        queue.group.set_retry_policy(attempts=1)
+        queue.worker(handle, on_failure=failures.append).run_until_empty()
+        assert (job.status().state, failures) == ("done", [])
+
+
+@pytest.fixture
+def queue_at_quota(single, monkeypatch):
+    """A queue of ten jobs with one attempt each. Its tenant has reached its storage quota."""
+    monkeypatch.setenv("HOME", single.environment["HOME"])
+    with felix.connect(request_timeout=2) as client:
+        queue = client.queue("jobs", create=True)
+        queue.group.set_retry_policy(attempts=1)
+        queue.add_many([felix.NewJob(it, id=f"job-{it}") for it in range(10)])
+        single.run("quota", "set", "--storage-bytes", 1)
+        until(lambda: outcome(lambda _: client.publish("jobs", "0"), None) == "refused", "the quota")
+        yield queue
+
+
+def test_a_transactional_job_whose_result_has_no_room_waits_without_using_an_attempt(single, queue_at_quota):
+    queue, fates = queue_at_quota, []
+
+    def make_room(failure):
+        fates.append(failure.fate)
+        single.run("quota", "set", "--storage-bytes", "1GiB")
+
+    queue.transactional_worker(lambda _txn, _job: LARGE, on_failure=make_room).run_until_empty()
+    assert (set(fates), queue.group.dead_letters()) == ({"released"}, [])
+
+
+def test_a_worker_whose_results_wait_for_a_quota_stops_and_gives_their_jobs_back(single, queue_at_quota, caplog):
+    queue, ran = queue_at_quota, []
+    worker = queue.worker(lambda job: ran.append(job.id) or LARGE, grace=0.1)
+    with ThreadPoolExecutor() as pool:
+        working = pool.submit(worker.run)
+        until(lambda: len(ran) > 2, "more results than the reserve holds")
+        worker.stop()
+        working.result(PATIENCE)
+    assert "will run again" in caplog.text
+    assert queue.jobs("running").jobs == []
+    single.run("quota", "set", "--storage-bytes", "1GiB")
+    queue.worker(lambda _: "small").run_until_empty()
+    assert {queue.job(f"job-{it}").status().state for it in range(10)} == {"done"}
+
+
+def test_a_job_whose_next_queue_is_full_waits_without_using_an_attempt(dev, client):
+    first, second, fates = client.queue("first", create=True), client.queue("second", create=True), []
+    second.add_many([LARGE] * 4)
+    dev.felixctl("stream", "set", "second", "--retention-size", "1MiB", "--yes")
+    with pytest.raises(felix.FelixError, match="size limit") as refused:
+        client.transact(lambda txn: txn.add_job(second, "next"))
+    assert refused.value.code == "queue_full"
+
+    def make_room(failure):
+        fates.append(failure.fate)
+        dev.felixctl("stream", "set", "second", "--retention-size", "1GiB")
+
+    first.group.set_retry_policy(attempts=1)
+    job = first.add(1)
+    first.transactional_worker(lambda txn, _: txn.add_job(second, "next").id, on_failure=make_room).run_until_empty()
+    assert (set(fates), second.job(job.result(PATIENCE)).status().state) == ({"released"}, "waiting")

@@ -275,6 +275,7 @@ async fn prepare(
 ) -> Result<Grant, Failure> {
     let shared = &to.client.shared;
     let spec = to.handle.spec();
+    actor.check_queue_size(&spec)?;
     to.client.charge(&spec, bytes, 1, None)?;
     let grant = reserve(shared, &spec.id.tenant, bytes, 1, Ack::Committed).await?;
     shared.shards.mark_commits(to.handle, to.shard).await?;

@@ -2,9 +2,11 @@
 //! settle it wins.
 
 use std::collections::HashMap;
+use std::future::poll_fn;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use felix_wire::Code;
@@ -42,6 +44,8 @@ struct ActiveState {
     cancelled_by: Option<Cancelled>,
     stopwatch: Stopwatch,
     has_conflicted: bool,
+    /// Whether a transaction acknowledges the job. Its commit then ends the claim, or reports that the claim was lost.
+    is_in_transaction: bool,
     /// The job's transaction met a conflict, and has not begun to run again.
     awaits_rerun: bool,
     rerun_turn: Option<OwnedSemaphorePermit>,
@@ -53,6 +57,7 @@ pub(super) enum Cancelled {
     Shutdown,
     /// The job itself was cancelled.
     Request,
+    ClaimLost,
 }
 
 /// One of a worker's slots, of which it has as many as its concurrency. Made by [`ActiveJob::keep_slot`].
@@ -60,7 +65,14 @@ pub(super) enum Cancelled {
 pub struct JobSlot(Arc<Slot>);
 
 #[derive(Debug)]
-struct Slot(ActiveJob);
+struct Slot {
+    job: ActiveJob,
+    _taken: TakenSlot,
+}
+
+/// Counts against the worker's concurrency until it is dropped.
+#[derive(Debug)]
+pub(super) struct TakenSlot(Arc<Served>);
 
 /// A group that a worker serves, and its running jobs.
 #[derive(Debug)]
@@ -135,8 +147,8 @@ impl ActiveJob {
         self.group().names.stream()
     }
 
-    /// Whether the time limit, the grace period or the cancellation of a queue's job has ended this attempt. The worker
-    /// then drops the handler's future, so only work on other threads needs to look.
+    /// Whether the time limit, the grace period, a lost claim or the cancellation of a queue's job has ended this attempt.
+    /// The worker then drops the handler's future, so only work on other threads needs to look.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.state.lock().cancelled_by.is_some()
@@ -217,6 +229,11 @@ impl ActiveJob {
         }
     }
 
+    /// Records that a transaction will acknowledge the job if it commits.
+    pub(crate) fn note_transaction(&self) {
+        self.0.state.lock().is_in_transaction = true;
+    }
+
     /// Records that a transaction has acknowledged the job.
     pub(crate) fn note_committed(&self) {
         let mut state = self.0.state.lock();
@@ -253,6 +270,21 @@ impl ActiveJob {
         }
     }
 
+    /// Ends only if the worker loses its claim, so that another worker may be running the job.
+    pub(super) async fn lost_claim(&self) -> SettleFailed {
+        poll_fn(|context| {
+            let state = &mut *self.0.state.lock();
+            match &mut state.job {
+                Some(job) if !state.is_in_transaction && !self.is_acked_by_handler() => {
+                    job.poll_lost(context)
+                }
+                Some(_) | None => Poll::Pending,
+            }
+        })
+        .await;
+        self.stale()
+    }
+
     /// Whether the job's queue has refused to settle it because it was cancelled.
     pub(super) async fn was_cancelled_before(&self, failed: &SettleFailed) -> bool {
         match (&self.0.served.queue, failed) {
@@ -271,6 +303,22 @@ impl ActiveJob {
 
     pub(super) fn set_stopwatch(&self, stopwatch: Stopwatch) {
         self.0.state.lock().stopwatch = stopwatch;
+    }
+
+    /// Takes one of the worker's slots again, until the result is dropped.
+    pub(super) fn occupy_slot(&self) -> TakenSlot {
+        TakenSlot::new(&self.0.served)
+    }
+
+    /// Releases the claim without the [`Job`], which an interrupted acknowledgement has consumed.
+    pub(super) async fn release_claim(&self) -> Result<(), SettleFailed> {
+        let (group, claims) = (self.group().pinned(self.origin), [self.claim()]);
+        let worker = Some(self.0.served.worker.as_str());
+        settled(group.release(self.shard, &claims, worker).await?)
+    }
+
+    pub(super) fn is_from_queue(&self) -> bool {
+        self.0.served.queue.is_some()
     }
 
     pub(super) fn is_slot_kept(&self) -> bool {
@@ -328,9 +376,9 @@ impl Deref for ActiveJob {
 
 impl JobSlot {
     pub(super) fn take(id: u64, job: Job, served: &Arc<Served>) -> Self {
-        served.slots_taken.fetch_add(1, Ordering::Relaxed);
-        let slot = Self(Arc::new_cyclic(|slot| {
-            Slot(ActiveJob(Arc::new(Shared {
+        let slot = Self(Arc::new_cyclic(|slot| Slot {
+            _taken: TakenSlot::new(served),
+            job: ActiveJob(Arc::new(Shared {
                 id,
                 record: GroupRecord::clone(&job),
                 served: Arc::clone(served),
@@ -339,7 +387,7 @@ impl JobSlot {
                     job: Some(job),
                     ..ActiveState::default()
                 }),
-            })))
+            })),
         }));
         let job = slot.job();
         let jobs = &served.group.client.inner.active_jobs.0;
@@ -349,13 +397,13 @@ impl JobSlot {
     }
 
     pub(super) fn job(&self) -> &ActiveJob {
-        &self.0.0
+        &self.0.job
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let job = &self.0;
+        let job = &self.job;
         let served = &job.0.served;
         if !job.0.state.lock().has_conflicted {
             served.contention.note_calm();
@@ -367,9 +415,20 @@ impl Drop for Slot {
         if entry == Some(Arc::as_ptr(&job.0)) {
             jobs.remove(&delivery);
         }
-        drop(jobs);
-        served.slots_taken.fetch_sub(1, Ordering::Relaxed);
-        served.slot_freed.notify_one();
+    }
+}
+
+impl TakenSlot {
+    fn new(served: &Arc<Served>) -> Self {
+        served.slots_taken.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(served))
+    }
+}
+
+impl Drop for TakenSlot {
+    fn drop(&mut self) {
+        self.0.slots_taken.fetch_sub(1, Ordering::Relaxed);
+        self.0.slot_freed.notify_one();
     }
 }
 

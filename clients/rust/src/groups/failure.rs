@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::ActiveJob;
 use crate::error::SettleFailed;
+use crate::queues::Queue;
 
 /// Why a handler failed. `?` converts any error, and then the group's retry policy decides what follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,11 +83,14 @@ pub enum JobFate {
 
 impl Display for ActiveJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = match self.is_from_queue() {
+            true => Queue::id_of(self),
+            false => self.offset.to_string(),
+        };
         write!(
             f,
-            "attempt {} at job {} of stream `{}` (shard {}, group `{}`)",
+            "attempt {} at job {name} of stream `{}` (shard {}, group `{}`)",
             self.attempts,
-            self.offset,
             self.stream(),
             self.shard,
             self.group().name()

@@ -1,8 +1,9 @@
 //! A record that a worker is working on. Its claim is renewed until it is settled or dropped.
 
 use std::ops::Deref;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -165,6 +166,11 @@ impl Job {
         std::mem::replace(&mut self.renewal, tokio::spawn(renewal)).abort();
     }
 
+    /// Ready once a renewal has found that the claim is gone. Do not call it again after that.
+    pub(super) fn poll_lost(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        Pin::new(&mut self.renewal).poll(context).map(drop)
+    }
+
     async fn settle<T, F>(&self, call: impl Fn() -> F) -> Result<T, SettleFailed>
     where
         F: Future<Output = Result<T, SettleFailed>>,
@@ -184,7 +190,8 @@ impl Job {
     }
 }
 
-/// Renews a claim at least three times per claim duration, so that one lost renewal does not let it expire.
+/// Renews a claim at least three times per claim duration, so that one lost renewal does not let it expire. Returns when
+/// the claim is gone.
 async fn renew(
     worker: Arc<WorkerOptions>,
     origin: Origin,

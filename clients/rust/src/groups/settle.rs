@@ -243,7 +243,16 @@ impl Settler {
         let outcome = match settle {
             Settle::Finish { keep_ms } => {
                 let jobs = settlements.iter().map(Settlement::finished).collect();
-                group.finish(shard, jobs, *keep_ms, worker).await
+                let finished = group.finish(shard, jobs, *keep_ms, worker).await;
+                let is_too_large = |it: &CallFailed| it.code() == Code::LimitExceeded.name();
+                if settlements.len() > 1 && finished.as_ref().is_err_and(is_too_large) {
+                    // One result that is over the limit must not cost the others theirs.
+                    for one in settlements {
+                        Box::pin(self.settle_all(group, shard, worker, settle, vec![one])).await;
+                    }
+                    return;
+                }
+                finished
             }
             Settle::Ack => group.ack(shard, &claims, consumer).await,
             Settle::Release => group.release(shard, &claims, consumer).await,

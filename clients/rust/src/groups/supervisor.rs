@@ -24,6 +24,9 @@ const STUCK_AFTER: Duration = Duration::from_secs(2);
 /// after which Kubernetes kills a process.
 pub(super) const CLEANUP: Duration = Duration::from_secs(3);
 
+/// How long storing a result may take before it counts as held up.
+const SLOW_RESULT: Duration = Duration::from_secs(1);
+
 const CLEANUP_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) type Handling = Pin<Box<dyn Future<Output = Result<(), JobFailed>> + Send>>;
@@ -82,6 +85,11 @@ impl Supervisor {
                 drop(running.cancel(Cancelled::Request));
                 return Ok(());
             }
+            stale = running.job.lost_claim() => {
+                drop(settling_slot);
+                Box::pin(self.stop_without_claim(&running, stale)).await;
+                return Ok(());
+            }
             () = is_set(&mut abandoned) => {
                 drop(settling_slot);
                 Box::pin(running.give_back()).await;
@@ -90,7 +98,7 @@ impl Supervisor {
         };
         let remaining = running.job.end();
         let Err(failed) = handled else {
-            self.finish(&running.job, remaining).await;
+            self.finish(&running.job, remaining, &mut abandoned).await;
             return Ok(());
         };
         if let Some(fault) = self.fault_checks.iter().find_map(|check| check()) {
@@ -121,12 +129,25 @@ impl Supervisor {
         self.fail(&running.job, remaining, reason.into()).await;
     }
 
-    async fn finish(&self, job: &ActiveJob, remaining: Remaining) {
+    async fn stop_without_claim(&self, running: &Running, stale: SettleFailed) {
+        drop(running.cancel(Cancelled::ClaimLost));
+        if !running.job.was_cancelled_before(&stale).await {
+            let reason = "the worker lost its claim, and asked the handler to stop".to_owned();
+            self.report(&running.job, reason, JobFate::Unknown(stale));
+        }
+    }
+
+    async fn finish(
+        &self,
+        job: &ActiveJob,
+        remaining: Remaining,
+        abandoned: &mut watch::Receiver<bool>,
+    ) {
         let (Remaining::Unsettled(held) | Remaining::Conflicted(held)) = remaining else {
             return;
         };
         if !job.is_acked_by_handler()
-            && let Err(failed) = held.ack().await
+            && let Err(failed) = acknowledge(job, held, abandoned).await
             && !job.was_cancelled_before(&failed).await
         {
             let reason = "the handler succeeded, but the job could not be acknowledged".to_owned();
@@ -196,6 +217,32 @@ fn call_hook<T>(name: &str, hook: Option<&Hook<T>>, argument: &T) {
     {
         tracing::warn!("the hook {name} panicked");
     }
+}
+
+/// A result can wait for a quota without end. It then takes a slot, and a worker that stops gives the job back.
+async fn acknowledge(
+    job: &ActiveJob,
+    held: Job,
+    abandoned: &mut watch::Receiver<bool>,
+) -> Result<(), SettleFailed> {
+    if held.result.is_none() {
+        return held.ack().await;
+    }
+    let giving_up = async {
+        sleep(SLOW_RESULT).await;
+        let _slot = job.occupy_slot();
+        is_set(abandoned).await;
+        sleep(SLOW_RESULT).await;
+    };
+    tokio::select! {
+        biased;
+        acked = held.ack() => return acked,
+        () = giving_up => {}
+    }
+    tracing::warn!(
+        "the worker stops before the result of {job} was stored, so the job will run again"
+    );
+    Box::pin(job.release_claim()).await
 }
 
 async fn release(remaining: Remaining) {

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::add::ID_BYTES_MAX;
 use super::layout::WhenMissing;
+use super::turns::{CallKind, Turn};
 use super::work::problem_in;
 use super::{PAUSE, Queue, interrupted, may_be_misrouted};
 use crate::calls::{CallOptions, Repeat, millis_u32};
@@ -239,6 +240,7 @@ impl JobHandle {
 
     /// The job's status.
     pub async fn status(&self) -> Result<QueueJobStatus, CallFailed> {
+        drop(self.turn(CallKind::Read).await);
         let ask = |get| {
             self.queue.get(QueueGet {
                 wants_progress: true,
@@ -259,6 +261,7 @@ impl JobHandle {
     /// Like [`result`](Self::result), but fails with [`ResultFailed::Unfinished`] if the job has not ended after `wait`.
     pub async fn result_within(&self, wait: Duration) -> Result<Option<Bytes>, ResultFailed> {
         let started = Instant::now();
+        drop(self.turn(CallKind::Read).await);
         let wants_result = self.queue.0.options.keeps_results;
         let id = self.id.clone();
         loop {
@@ -304,6 +307,7 @@ impl JobHandle {
     /// Cancels the job, and returns whether it is cancelled now. A handler that is running it
     /// [is cancelled](crate::ActiveJob::is_cancelled) too.
     pub async fn cancel(&self) -> Result<bool, CallFailed> {
+        let _turn = self.turn(CallKind::Change).await;
         let ask = |get: QueueGet| {
             let cancel = QueueCancel {
                 shard: get.shard,
@@ -319,6 +323,7 @@ impl JobHandle {
 
     /// Runs a scheduled or retrying job now, or redrives a dead one. Returns `false` for a job in any other state.
     pub async fn retry(&self) -> Result<bool, CallFailed> {
+        let _turn = self.turn(CallKind::Change).await;
         let Some((shard, got)) = self.find(|get| self.queue.get(get)).await? else {
             return Ok(false);
         };
@@ -341,6 +346,13 @@ impl JobHandle {
             | QueueJobState::Expired
             | QueueJobState::Unknown => Ok(false),
         }
+    }
+
+    /// Waits for this client's earlier calls on the job.
+    async fn turn(&self, kind: CallKind) -> Turn {
+        let turn = self.queue.0.order.turns.take(self.id.as_str().into(), kind);
+        turn.wait(self.queue.request_timeout()).await;
+        turn
     }
 
     /// Sends a call, and repeats it while the job is on its way from the schedules to the stream.

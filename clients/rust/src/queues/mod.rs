@@ -11,14 +11,17 @@ mod list;
 mod released;
 mod sender;
 mod transaction;
+mod turns;
 mod work;
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use felix_wire::error::Code;
 use felix_wire::extension::requests::{Asks, NOT_ADOPTED, QueueGet, QueueGot, Text};
+use felix_wire::publish::Names;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -30,6 +33,7 @@ use self::layout::{KnownLayout, WhenMissing};
 pub use self::list::{QueueJob, QueueJobPage};
 use self::sender::Senders;
 pub(crate) use self::transaction::JobWrites;
+use self::turns::Turns;
 use crate::calls::{CallOptions, Repeat};
 use crate::catalogue::StreamDescription;
 use crate::client::Client;
@@ -59,7 +63,7 @@ pub struct QueueOptions {
     keeps_results: bool,
 }
 
-/// A job queue. Clones share their requests and the order of their jobs, so make it once. Made by [`Client::queue`].
+/// A job queue. Clones share their requests and what they know of the queue, so make it once. Made by [`Client::queue`].
 ///
 /// ```no_run
 /// # use felix_client::{Client, Error, QueueOptions};
@@ -91,7 +95,33 @@ struct Shared {
     /// Whether a shard has answered a call, which shows that no adoption is needed.
     has_answered: AtomicBool,
     has_warned_of_keep: AtomicBool,
+    order: Arc<CallOrder>,
+}
+
+/// What keeps a client's calls on one queue in order, whichever handle makes them.
+#[derive(Debug, Default)]
+struct CallOrder {
     senders: Mutex<Senders>,
+    turns: Turns,
+}
+
+/// The queues for which a client has handles.
+#[derive(Debug, Default)]
+pub(crate) struct OpenQueues(Mutex<HashMap<Names, Weak<CallOrder>>>);
+
+impl OpenQueues {
+    fn order_of(&self, names: &Names) -> Arc<CallOrder> {
+        let mut open = self.0.lock();
+        if let Some(order) = open.get(names).and_then(Weak::upgrade) {
+            return order;
+        }
+        if open.len() == open.capacity() {
+            open.retain(|_, order| order.strong_count() > 0);
+        }
+        let order = Arc::default();
+        open.insert(names.clone(), Arc::downgrade(&order));
+        order
+    }
 }
 
 impl Default for QueueOptions {
@@ -156,7 +186,7 @@ impl Client {
             adopting: tokio::sync::Mutex::default(),
             has_answered: AtomicBool::new(false),
             has_warned_of_keep: AtomicBool::new(false),
-            senders: Mutex::default(),
+            order: self.inner.queues.order_of(&self.named(name)?),
         })))
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::add::{CheckedJob, at_index, id_recurs};
 use super::layout::{Layout, WhenMissing};
+use super::turns::Turn;
 use super::{JobHandle, Queue, may_be_misrouted};
 use crate::backoff;
 use crate::calls::{CallOptions, Repeat};
@@ -45,23 +46,36 @@ struct Sender {
     numbers: Option<Numbers>,
 }
 
+/// A shard refuses a request once it has seen a later one, so an add that timed out cannot overtake another.
 #[derive(Clone, Copy, Debug)]
-struct Numbers {
-    sender: u64,
-    request: u64,
-    /// Whether an earlier request may still take effect.
-    is_in_doubt: bool,
+pub(super) struct Numbers {
+    pub(super) sender: u64,
+    pub(super) request: u64,
 }
 
 #[derive(Debug)]
 struct Pending {
+    /// The handle that adds the job, with its options.
+    queue: Queue,
     job: CheckedJob,
+    /// Set if the program chose the id, so that it can make other calls on the job before the add has ended.
+    turn: Option<Turn>,
     since: Instant,
     /// Whether the job's id involves a second shard.
     needs_transaction: bool,
     /// Whether a refusal has already made the job wait for a new layout.
     was_placed_again: bool,
     told: oneshot::Sender<Result<JobHandle, Error>>,
+}
+
+impl Numbers {
+    fn next(last: &mut Option<Self>) -> Result<Self, CallFailed> {
+        let (sender, request) = match *last {
+            Some(last) => (last.sender, last.request + 1),
+            None => (getrandom::u64().map_err(unsendable)?, 1),
+        };
+        Ok(*last.insert(Self { sender, request }))
+    }
 }
 
 impl Default for Senders {
@@ -79,9 +93,12 @@ impl Queue {
     /// Adds the jobs behind those of earlier calls. They take their places when this is first polled.
     pub(super) async fn submit(&self, jobs: Vec<CheckedJob>) -> Result<Vec<JobHandle>, Error> {
         let since = Instant::now();
-        let pending = |job| {
+        let pending = |job: CheckedJob| {
             let (told, outcome) = oneshot::channel();
+            let id = job.wire.id.clone().filter(|_| job.is_named);
             let pending = Pending {
+                queue: self.clone(),
+                turn: id.map(|id| self.0.order.turns.take_for_add(id, job.wire.key.as_ref())),
                 job,
                 since,
                 needs_transaction: false,
@@ -103,7 +120,7 @@ impl Queue {
     }
 
     fn enqueue(&self, jobs: Vec<Pending>) {
-        let mut senders = self.0.senders.lock();
+        let mut senders = self.0.order.senders.lock();
         match self.fresh_layout().filter(|_| !senders.is_opening) {
             Some(layout) => self.place(&mut senders, &layout, jobs),
             None => {
@@ -119,17 +136,35 @@ impl Queue {
         }
         let (queue, busy) = (self.clone(), self.delay_close());
         tokio::spawn(async move {
-            let layout = queue.layout(WhenMissing::Create).await;
-            let mut senders = queue.0.senders.lock();
-            senders.is_opening = false;
-            for jobs in std::mem::take(&mut senders.unplaced) {
-                match &layout {
-                    Ok(layout) => queue.place(&mut senders, layout, jobs),
-                    Err(failed) => fail(jobs, &failed.clone().into()),
-                }
+            let mut next = Some(queue);
+            while let Some(queue) = next {
+                next = queue.place_unplaced().await;
             }
             drop(busy);
         });
+    }
+
+    /// Reads the layout, and places the first calls if they have this handle's options. Returns the next call's handle.
+    async fn place_unplaced(&self) -> Option<Self> {
+        let layout = self.layout(WhenMissing::Create).await;
+        let is_own = |jobs: &Vec<Pending>| jobs.first().is_none_or(|it| it.has_options_of(self));
+        let mut senders = self.0.order.senders.lock();
+        match layout {
+            Ok(layout) => {
+                while let Some(jobs) = senders.unplaced.pop_front_if(|jobs| is_own(jobs)) {
+                    self.place(&mut senders, &layout, jobs);
+                }
+            }
+            Err(failed) => {
+                let (own, others) = senders.unplaced.drain(..).partition(is_own);
+                senders.unplaced = others;
+                fail(own.into_iter().flatten(), &failed.into());
+            }
+        }
+        let next = senders.unplaced.iter().flatten().next();
+        let next = next.map(|it| it.queue.clone());
+        senders.is_opening = next.is_some();
+        next
     }
 
     /// Hands the jobs of one call to the senders of their shards, unless one of them is too large.
@@ -169,37 +204,27 @@ impl Queue {
     }
 
     async fn send_all(self, shard: u32, mut numbers: Option<Numbers>) {
-        while let Some(jobs) = self.next_request(shard, numbers) {
-            if jobs.first().is_some_and(|it| it.needs_transaction) {
-                match self.fence(shard, &mut numbers).await {
-                    Ok(()) => Box::pin(self.send_in_transaction(shard, jobs)).await,
-                    Err(failed) => self.handle_failure(shard, jobs, failed),
-                }
+        while let Some(jobs) = self.next_request(shard, numbers)
+            && let Some(first) = jobs.first()
+        {
+            let queue = first.queue.clone();
+            if let Some(turn) = &first.turn {
+                turn.wait(queue.request_timeout()).await;
+            }
+            if first.needs_transaction {
+                Box::pin(queue.send_in_transaction(shard, &mut numbers, jobs)).await;
                 continue;
             }
-            match self.send(shard, &mut numbers, &jobs).await {
-                Ok(outcomes) => self.tell(shard, jobs, &outcomes),
-                Err(failed) => self.handle_failure(shard, jobs, failed),
+            match queue.send(shard, &mut numbers, &jobs).await {
+                Ok(outcomes) => queue.tell(shard, jobs, &outcomes),
+                Err(failed) => queue.handle_failure(shard, jobs, failed),
             }
-        }
-    }
-
-    /// Makes the shard refuse an unanswered request, which could otherwise take effect after a transaction.
-    async fn fence(&self, shard: u32, numbers: &mut Option<Numbers>) -> Result<(), CallFailed> {
-        if !numbers.is_some_and(|it| it.is_in_doubt) {
-            return Ok(());
-        }
-        match self.send(shard, numbers, &[]).await {
-            Err(failed) if failed.retry() == Retry::OutcomeUnknown => Err(CallFailed::NotSent {
-                why: format!("an earlier add is still in doubt: {failed}"),
-            }),
-            sent => sent.map(drop),
         }
     }
 
     /// Takes the jobs of the next request, or ends the sender's run.
     fn next_request(&self, shard: u32, numbers: Option<Numbers>) -> Option<Vec<Pending>> {
-        let mut senders = self.0.senders.lock();
+        let mut senders = self.0.order.senders.lock();
         let sender = senders.by_shard.entry(shard).or_default();
         let jobs = sender.take_request();
         if jobs.is_empty() {
@@ -218,15 +243,7 @@ impl Queue {
         numbers: &mut Option<Numbers>,
         jobs: &[Pending],
     ) -> Result<Vec<AddedJob>, CallFailed> {
-        let numbers = match numbers {
-            Some(numbers) => numbers,
-            None => numbers.insert(Numbers {
-                sender: getrandom::u64().map_err(unsendable)?,
-                request: 0,
-                is_in_doubt: false,
-            }),
-        };
-        numbers.request += 1;
+        let numbers = Numbers::next(numbers)?;
         let list = List::build(jobs.iter().map(|it| it.job.wire.clone()));
         let add = QueueAdd {
             shard,
@@ -237,10 +254,7 @@ impl Queue {
             keep_ms: self.keep_ms(),
         };
         let how = CallOptions::new(Repeat::Numbered);
-        let added = self.ask(shard, add, how).await;
-        numbers.is_in_doubt = (added.as_ref().err())
-            .is_some_and(|failed| numbers.is_in_doubt || failed.retry() == Retry::OutcomeUnknown);
-        let added = added?;
+        let added = self.ask(shard, add, how).await?;
         if added.jobs.len() != jobs.len() {
             let what = "an add was answered with the wrong number of outcomes".to_owned();
             return Err(CallFailed::Protocol { what });
@@ -257,8 +271,9 @@ impl Queue {
                 (AddedJob::ADDED, Some(id)) => Ok(self.added(id, shard, true)),
                 (AddedJob::EXISTS, Some(id)) => Ok(self.added(id, shard, false)),
                 (AddedJob::RECURS, Some(id)) => Err(id_recurs(&id)),
-                (AddedJob::ELSEWHERE, Some(_)) => {
-                    pending.needs_transaction = true;
+                (AddedJob::ELSEWHERE, id) if id.is_some() || !elsewhere.is_empty() => {
+                    // The later jobs only wait behind the first.
+                    pending.needs_transaction = elsewhere.is_empty();
                     elsewhere.push(pending);
                     continue;
                 }
@@ -270,7 +285,7 @@ impl Queue {
             drop(pending.told.send(outcome.map_err(Error::from)));
         }
         if !elsewhere.is_empty() {
-            let mut senders = self.0.senders.lock();
+            let mut senders = self.0.order.senders.lock();
             let waiting = &mut senders.by_shard.entry(shard).or_default().waiting;
             for pending in elsewhere.into_iter().rev() {
                 waiting.push_front(pending);
@@ -278,9 +293,18 @@ impl Queue {
         }
     }
 
-    async fn send_in_transaction(&self, shard: u32, jobs: Vec<Pending>) {
+    async fn send_in_transaction(
+        &self,
+        shard: u32,
+        last: &mut Option<Numbers>,
+        jobs: Vec<Pending>,
+    ) {
         let checked = jobs.iter().map(|it| it.job.clone()).collect();
-        match self.add_in_transaction(shard, checked).await {
+        let added = async {
+            let numbers = Numbers::next(last)?;
+            self.add_in_transaction(shard, numbers, checked).await
+        };
+        match added.await {
             Ok(handles) => {
                 for (pending, handle) in jobs.into_iter().zip(handles) {
                     drop(pending.told.send(Ok(handle)));
@@ -289,7 +313,7 @@ impl Queue {
             // One of the jobs has the id of a recurring schedule, and must fail alone.
             Err(failed) if failed.code() == "invalid_argument" && jobs.len() > 1 => {
                 for pending in jobs {
-                    Box::pin(self.send_in_transaction(shard, vec![pending])).await;
+                    Box::pin(self.send_in_transaction(shard, last, vec![pending])).await;
                 }
             }
             Err(TransactionFailed::Call(failed)) => self.handle_failure(shard, jobs, failed),
@@ -308,9 +332,11 @@ impl Queue {
         if again.is_empty() {
             return;
         }
-        again.iter_mut().for_each(|it| it.was_placed_again = true);
-        let mut senders = self.0.senders.lock();
-        self.doubt_layout();
+        for pending in &mut again {
+            pending.was_placed_again = true;
+            pending.queue.doubt_layout();
+        }
+        let mut senders = self.0.order.senders.lock();
         again.extend(senders.by_shard.entry(shard).or_default().waiting.drain(..));
         for pending in again.into_iter().rev() {
             senders.unplaced.push_front(vec![pending]);
@@ -325,12 +351,18 @@ impl Queue {
             return;
         }
         let patience = self.request_timeout() / 2;
-        let mut senders = self.0.senders.lock();
+        let mut senders = self.0.order.senders.lock();
         let waiting = &mut senders.by_shard.entry(shard).or_default().waiting;
         let late = waiting.iter();
         let late = late.take_while(|it| it.since.elapsed() >= patience).count();
         let why = format!("an earlier job of the same shard was not added: {failed}");
         fail(waiting.drain(..late), &CallFailed::NotSent { why }.into());
+    }
+}
+
+impl Pending {
+    fn has_options_of(&self, queue: &Queue) -> bool {
+        self.queue.0.options == queue.0.options
     }
 }
 
@@ -347,6 +379,8 @@ impl Sender {
             let fits = match jobs.first() {
                 None => true,
                 Some(_) if bytes > REQUEST_BYTES_MAX => false,
+                Some(first) if !next.has_options_of(&first.queue) => false,
+                Some(_) if next.turn.as_ref().is_some_and(|it| !it.is_due()) => false,
                 Some(first) if first.needs_transaction => {
                     next.job.wire.id.is_some() && jobs.len() < TRANSACTION_JOBS_MAX
                 }

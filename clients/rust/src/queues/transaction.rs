@@ -16,6 +16,7 @@ use felix_wire::extension::transactions::TransactionError;
 use super::add::{CheckedJob, id_recurs};
 use super::handle::JobName;
 use super::layout::{Layout, WhenMissing};
+use super::sender::Numbers;
 use super::{JobHandle, NewJob, Queue, read_all};
 use crate::backoff;
 use crate::calls::{CallOptions, Repeat};
@@ -122,6 +123,7 @@ impl Queue {
     pub(super) async fn add_in_transaction(
         &self,
         shard: u32,
+        numbers: Numbers,
         jobs: Vec<CheckedJob>,
     ) -> Result<Vec<JobHandle>, TransactionFailed> {
         let jobs = &jobs;
@@ -136,7 +138,11 @@ impl Queue {
             transaction.edit_jobs(|writes| {
                 let jobs = jobs.iter().cloned().zip(reads);
                 let add = |(job, read)| writes.add(self, &layout, shard, job, read);
-                jobs.map(add).collect()
+                let handles = jobs.map(add).collect();
+                for write in &mut writes.writes {
+                    (write.sender, write.request) = (Some(numbers.sender), numbers.request);
+                }
+                handles
             })
         };
         self.0.client.transactions().run(body).await
@@ -194,6 +200,8 @@ impl Queue {
             pointed_to: None,
             keep_ms: self.keep_ms(),
             incarnation: None,
+            sender: None,
+            request: 0,
         }
     }
 }

@@ -125,10 +125,11 @@ impl Queue {
         [PROBLEM_PREFIX, text.as_bytes()].concat().into()
     }
 
-    /// Stores how far this attempt has come, for the job's [status](crate::JobHandle::status).
+    /// Stores how far this attempt has come, for the job's [status](crate::JobHandle::status). An outage or a quota must
+    /// not fail the job, so this then logs a warning and stores nothing.
     ///
     /// # Errors
-    /// The code is `stale_claim` if the attempt has ended.
+    /// The code is `stale_claim` if the attempt has ended, and `limit_exceeded` if the progress is too large.
     pub async fn report_progress(
         &self,
         job: &GroupRecord,
@@ -143,7 +144,14 @@ impl Queue {
             incarnation: job.origin.known_incarnation(),
         };
         let how = CallOptions::new(Repeat::Always);
-        let settled = self.ask(job.shard, call, how).await?;
+        let settled = match self.ask(job.shard, call, how).await {
+            Err(failed) if failed.retry() != Retry::Fatal => {
+                let (queue, id) = (self.name(), Self::id_of(job));
+                tracing::warn!(queue, id, %failed, "cannot store a job's progress; the job goes on");
+                return Ok(());
+            }
+            settled => settled?,
+        };
         match unsettled(&settled.unsettled).pop() {
             Some(stale) => {
                 let message = "this attempt has ended, so its progress was not stored";

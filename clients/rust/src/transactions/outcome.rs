@@ -67,6 +67,7 @@ impl Pending {
                     | TransactionError::ClaimLost
                     | TransactionError::WriteRefused
                     | TransactionError::OutOfBounds
+                    | TransactionError::QueueFull
                     | TransactionError::InvalidState,
                 ),
                 stamp,

@@ -20,6 +20,7 @@ use crate::groups::{ActiveJob, Claim, Group, GroupRecord, Origin};
 use crate::keyed::{Condition, Delayed, random_id, unix_ms};
 use crate::limits::RETRY_TIME_MIN;
 use crate::queues::JobWrites;
+use crate::raw::transactions::TransactionError;
 use crate::record::Record;
 
 /// The waits between attempts. They start short, because a conflict ends as soon as the other transaction's commit
@@ -145,6 +146,7 @@ impl Transaction {
         };
         self.edit(|writes| writes.ack(at, claim))?;
         if let Some(job) = group.active_job(origin, shard, claim) {
+            job.note_transaction();
             self.notes.lock().job = Some(job);
         }
         Ok(())
@@ -312,6 +314,10 @@ impl Transaction {
         let (conditions, bounds) = (writes.conditions(), writes.bounds());
         let chosen_ids = std::mem::take(&mut writes.jobs.chosen_ids);
         if let Err(failed) = self.send(writes).await {
+            if job.is_some() && failed.code() == TransactionError::QueueFull.word() {
+                // As a conflict, it costs the job no attempt.
+                return Err(TransactionFailed::Conflict(failed.to_string()));
+            }
             let failed = Box::pin(chosen_ids.explain(self.client(), failed)).await;
             return Err(Box::pin(self.validate(failed, conditions, &bounds)).await);
         }

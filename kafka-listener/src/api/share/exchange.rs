@@ -58,7 +58,7 @@ async fn serve(context: &RequestContext, request: Request) -> Result<Response, R
     let acquired = acquire::fetch(context, &mut session, &settings, limits.unwrap_or_default());
     let (acknowledged, acquired) = Box::pin(join(acknowledged, acquired)).await;
     if request.epoch == CLOSE {
-        session.release().await;
+        session.release(sessions::SessionEnd::Closed).await;
     }
     let mut response = Response {
         lock_ms: settings.lock_ms,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use felix_client::raw::{List, RawStream, ShareState, Text};
 use felix_model::TenantId;
-use felix_wire::extension::requests::{Claim, GroupNack};
+use felix_wire::extension::requests::{Claim, GroupExtend, GroupNack};
 use felix_wire::message::Start;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -73,6 +73,13 @@ pub(super) struct Session {
     /// Each task ends when its partition may have records.
     pub(super) waits: JoinSet<Partition>,
     pub(super) held: BTreeMap<Partition, Held>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SessionEnd {
+    Closed,
+    /// A record may have killed the consumer. Its claims therefore lapse, so that the shard separates the suspects.
+    Disconnected,
 }
 
 /// A partition that the member fetches.
@@ -236,23 +243,42 @@ impl Session {
     }
 
     /// Gives back the records that the member still holds. If that fails, their claims run out.
-    pub(super) fn release(&mut self) -> impl Future<Output = ()> + use<> {
+    pub(super) fn release(&mut self, why: SessionEnd) -> impl Future<Output = ()> + use<> {
         let releases = std::mem::take(&mut self.held).into_iter().filter_map(
             |(partition, held)| {
                 let claims = held.locks.iter().map(|(&offset, lock)| Claim {
                     offset,
                     attempts: lock.attempts,
                 });
-                let nack = GroupNack {
-                    shard: partition.index.unsigned_abs(),
-                    group: self.group.clone(),
-                    delay_ms: 0,
-                    claims: List::build(claims).ok().filter(|it| !it.is_empty())?,
-                    consumer: Some(self.member.clone()),
-                    incarnation: Some(held.incarnation),
-                };
+                let claims = List::build(claims).ok().filter(|it| !it.is_empty())?;
+                let (shard, group) = (partition.index.unsigned_abs(), self.group.clone());
+                let (consumer, incarnation) = (Some(self.member.clone()), Some(held.incarnation));
                 Some(async move {
-                    if let Err(failed) = held.stream.group(nack, Duration::ZERO).await {
+                    let released = match why {
+                        SessionEnd::Closed => {
+                            let nack = GroupNack {
+                                shard,
+                                group,
+                                delay_ms: 0,
+                                claims,
+                                consumer,
+                                incarnation,
+                            };
+                            held.stream.group(nack, Duration::ZERO).await.map(drop)
+                        }
+                        SessionEnd::Disconnected => {
+                            let lapse = GroupExtend {
+                                shard,
+                                group,
+                                extend_ms: 1,
+                                claims,
+                                consumer,
+                                incarnation,
+                            };
+                            held.stream.group(lapse, Duration::ZERO).await.map(drop)
+                        }
+                    };
+                    if let Err(failed) = released {
                         tracing::debug!(%failed, "cannot release the records of a share session");
                     }
                 })
@@ -268,7 +294,7 @@ impl Drop for Session {
         if !self.held.is_empty()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(self.release());
+            runtime.spawn(self.release(SessionEnd::Disconnected));
         }
     }
 }

@@ -42,6 +42,8 @@ pub(crate) fn job_writes(p: &Parts) -> Option<List<JobWrite>> {
         pointed_to: p.maybe(5),
         keep_ms: p.maybe(6),
         incarnation: p.maybe(7),
+        sender: p.maybe(8),
+        request: 9,
     };
     p.maybe(List::build([write]).unwrap())
 }

@@ -164,6 +164,9 @@ impl Groups {
             GroupRequest::Schedule { id, due, batch } => {
                 self.schedules.add(&mut self.core, ticket, id, due, batch);
             }
+            GroupRequest::Recur { id, .. } if self.knows_job(&id) => {
+                self.refuse(ticket, GroupRefused::IdOfJob);
+            }
             GroupRequest::Recur { id, cron, batch } => {
                 let answer = self
                     .schedules

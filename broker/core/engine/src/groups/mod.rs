@@ -72,7 +72,7 @@ pub use log::GroupLogRefused;
 pub use permits::Permits;
 pub use queue::{
     Added, AdoptedJob, EndedAttempt, FoundJob, JobId, JobName, JobPart, JobWrite, JobWriteAction,
-    NewJob, Pointer, QueueCall, QueueCounts, QueueReply, QueueRequest, QueueSettings,
+    NewJob, Pointer, QueueCall, QueueCounts, QueueReply, QueueRequest, QueueSettings, RequestId,
 };
 pub use replay::{LiveRecords, Replay};
 pub use request::{

@@ -616,6 +616,9 @@ pub enum GroupRefused {
     /// The cron expression names a date that does not exist.
     #[error("the cron expression matches no date; check its day and month")]
     NeverRuns,
+    /// A recurring schedule would take the id of a queue's job.
+    #[error("a job of the queue has this id; give the recurring schedule another one")]
+    IdOfJob,
     /// The caller may change only its own schedules.
     #[error("another principal added this schedule; changing it needs group.manage on the stream")]
     NotOwner,

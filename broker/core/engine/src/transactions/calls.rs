@@ -176,6 +176,8 @@ pub enum RejectionKind {
     WriteRefused,
     /// An add would take a counter past a bound that the transaction has set.
     OutOfBounds,
+    /// A queue has no room for one of the transaction's jobs.
+    QueueFull,
 }
 
 /// A coordinator's answer.

@@ -188,7 +188,9 @@ impl World {
                 self.note(true, "overflow");
             }
             Some(RejectionKind::Conflict) => self.note(true, "conflict"),
-            Some(RejectionKind::ClaimLost) => panic!("a cache has no claims"),
+            Some(RejectionKind::ClaimLost | RejectionKind::QueueFull) => {
+                panic!("a cache has no jobs")
+            }
         }
     }
 

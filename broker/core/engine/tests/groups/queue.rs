@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use felix_engine::groups::{
-    Acks, Added, AdoptedJob, DeadLetterSelection, FoundJob, GroupRefused, GroupReply, GroupRequest,
-    Input, JobId, JobName, JobPart, JobState, JobWrite, JobWriteAction, NewJob, QueueCall,
-    QueueReply, QueueRequest, QueueSettings, Verb,
+    Acks, Added, AdoptedJob, ControlRefused, DeadLetterSelection, FoundJob, GroupRefused,
+    GroupReply, GroupRequest, Input, JobId, JobName, JobPart, JobState, JobWrite, JobWriteAction,
+    NewJob, QueueCall, QueueReply, QueueRequest, QueueSettings, RequestId, Verb,
 };
+use felix_engine::transactions::RejectionKind;
 use felix_model::transaction::{Outcome, Step};
 use felix_model::{Offset, TimeMs};
 
@@ -185,6 +186,57 @@ fn a_request_that_is_older_than_its_senders_last_is_refused() {
     let reply = world.asked(add_request(1, 1, vec![job("late")]));
     assert!(matches!(reply, GroupReply::Refused(GroupRefused::StaleAdd)));
     assert_eq!(world.state("late"), JobState::Absent);
+}
+
+#[test]
+fn a_transaction_that_its_sender_gave_up_adds_nothing_after_a_later_request() {
+    let mut world = queue();
+    world.asked(add_request(1, 2, vec![job("later")]));
+    world.crash(0);
+    let begun = begin_as_request(&mut world, 1, "late");
+    assert_eq!(begun, Err(RejectionKind::WriteRefused));
+    assert_eq!(world.finish_all("result"), ["later"]);
+}
+
+#[test]
+fn an_add_that_its_sender_gave_up_adds_nothing_after_a_later_transaction() {
+    let mut world = queue();
+    begin_as_request(&mut world, 2, "later").unwrap();
+    commit(&mut world, 2);
+    world.crash(0);
+    let reply = world.asked(add_request(1, 1, vec![job("late")]));
+    assert!(matches!(reply, GroupReply::Refused(GroupRefused::StaleAdd)));
+    assert_eq!(world.finish_all("result"), ["later"]);
+}
+
+#[test]
+fn a_transaction_waits_for_its_senders_earlier_one() {
+    let mut world = queue();
+    begin_as_request(&mut world, 1, "first").unwrap();
+    world.crash(0);
+    let begun = begin_as_request(&mut world, 2, "second");
+    assert_eq!(begun, Err(RejectionKind::Conflict));
+    commit(&mut world, 1);
+    begin_as_request(&mut world, 3, "second").unwrap();
+    commit(&mut world, 3);
+    assert_eq!(world.finish_all("result"), ["first", "second"]);
+}
+
+#[test]
+fn no_job_overtakes_one_whose_id_points_to_another_shard() {
+    let mut world = queue();
+    let pointer = write(JobWriteAction::Take {
+        id: id("moved"),
+        target: Some(2),
+        pointed_to: None,
+    });
+    world.control_all(control(BEGIN, 1, 1), Acks::new(), Vec::new(), vec![pointer]);
+    world.settle();
+    commit(&mut world, 1);
+    let outcomes = world.add(["before", "moved", "after"].map(job).into());
+    let added = Added::New(Some(Offset(0)));
+    assert_eq!(outcomes, [added, Added::Elsewhere, Added::Elsewhere]);
+    assert_eq!(world.finish_all("result"), ["before"]);
 }
 
 #[test]
@@ -414,7 +466,32 @@ fn addition(job: NewJob) -> JobWriteAction {
         job,
         owner: "ann".into(),
         pointed_to: None,
+        request: None,
     }
+}
+
+/// Begins a transaction that adds a job as a request of sender 1.
+fn begin_as_request(world: &mut World, number: u64, id: &str) -> Result<(), RejectionKind> {
+    let add = JobWriteAction::Add {
+        job: job(id),
+        owner: "ann".into(),
+        pointed_to: None,
+        request: Some(RequestId { sender: 1, number }),
+    };
+    let begin = control(BEGIN, number, number);
+    let ticket = world.control_all(begin, Acks::new(), Vec::new(), vec![write(add)]);
+    world.settle();
+    match world.taken(ticket).unwrap() {
+        GroupReply::Control(Ok(())) => Ok(()),
+        GroupReply::Control(Err(ControlRefused::Rejected(why))) => Err(why.kind),
+        reply => panic!("{reply:?}"),
+    }
+}
+
+fn commit(world: &mut World, number: u64) {
+    let marker = control(Step::Marker(Outcome::Commit), number, 100 + number);
+    world.control(marker, GROUP, Vec::new());
+    world.settle();
 }
 
 fn get(id: &str, part: JobPart, wait_ms: u64) -> QueueCall {

@@ -18,6 +18,7 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
             Failure::new(Code::Forbidden, message).with_reason("not_owner")
         }
         GroupRefused::StaleAdd => invalid(message).with_reason("stale_add"),
+        GroupRefused::IdOfJob => invalid(message).with_reason("id_of_job"),
         GroupRefused::QueueGroup => invalid(message).with_reason("queue_group"),
         GroupRefused::QueueFull { .. } => {
             Failure::new(Code::LimitExceeded, message).with_reason("queue_jobs")

@@ -151,7 +151,7 @@ fn charge_commit(
         let name = &full.name;
         let why = AppendRefused::StorageFull;
         let message = format!("shard {shard} of `{name}`: {why}");
-        return rejected(RejectionKind::WriteRefused, message, 0);
+        return rejected(without_room(writes), message, 0);
     }
     let costs = || {
         let mut costs = Costs::new();
@@ -207,7 +207,7 @@ fn charge_commit(
         Err(exceeded) => {
             let (kind, throttle_ms) = match exceeded.refills_in_ms() {
                 Some(wait_ms) => (RejectionKind::Conflict, wait_ms),
-                None => (RejectionKind::WriteRefused, 0),
+                None => (without_room(writes), 0),
             };
             let message = exceeded.to_string();
             // Count the refusal in the metrics. The returned error is not needed.
@@ -223,7 +223,7 @@ fn purpose_of_commit(writes: &BTreeMap<Participant, Writes>) -> Purpose {
     let adds_work = |it: &Writes| !it.schedules.is_empty() || it.jobs.iter().any(jobs::is_new_work);
     if writes.values().any(adds_work) {
         Purpose::Start
-    } else if writes.values().any(|it| !it.claims.is_empty()) {
+    } else if acknowledges(writes) {
         Purpose::Finish
     } else if cached
         .filter_map(caches::cost)
@@ -233,6 +233,18 @@ fn purpose_of_commit(writes: &BTreeMap<Participant, Writes>) -> Purpose {
     } else {
         Purpose::Start
     }
+}
+
+/// How a commit is rejected at a quota or a full disk. As a conflict, it costs a worker's job no attempt.
+fn without_room(writes: &BTreeMap<Participant, Writes>) -> RejectionKind {
+    match acknowledges(writes) {
+        true => RejectionKind::Conflict,
+        false => RejectionKind::WriteRefused,
+    }
+}
+
+fn acknowledges(writes: &BTreeMap<Participant, Writes>) -> bool {
+    writes.values().any(|it| !it.claims.is_empty())
 }
 
 fn rejected(kind: RejectionKind, message: String, throttle_ms: u64) -> Charged {

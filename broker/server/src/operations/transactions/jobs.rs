@@ -119,11 +119,13 @@ pub(super) async fn prepare(
     let mut writes = Vec::with_capacity(jobs.len());
     for sent in jobs.iter() {
         let kind = sent.kind;
-        let room = match kind {
-            JobWrite::ADD => actor.check_queue_size(&spec),
-            _ => Ok(()),
-        };
-        let write = match room.and_then(|()| decode(&spec, owner, sent)) {
+        if kind == JobWrite::ADD
+            && let Err(Failure { message, .. }) = actor.check_queue_size(&spec)
+        {
+            let kind = RejectionKind::QueueFull;
+            return Ok(Err(Rejection { kind, message }));
+        }
+        let write = match decode(&spec, owner, sent) {
             Ok(write) => write,
             Err(failure) => return Ok(Err(rejection(failure.message))),
         };
@@ -186,6 +188,10 @@ fn decode(
                 job: queues::new_job(spec, sent.job, now())?,
                 owner: Arc::clone(owner),
                 pointed_to,
+                request: sent.sender.map(|sender| engine::RequestId {
+                    sender,
+                    number: sent.request,
+                }),
             }
         }
         JobWrite::POINT | JobWrite::FREE => {

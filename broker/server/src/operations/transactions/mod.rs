@@ -31,7 +31,7 @@ use crate::logs::stream::shard::StreamActor;
 use crate::logs::transactions::TransactionShard;
 
 /// Maps each reason why a participant may abort a transaction to its error code.
-pub(crate) const REJECTIONS: [(RejectionKind, TransactionError); 5] = [
+pub(crate) const REJECTIONS: [(RejectionKind, TransactionError); 6] = [
     (RejectionKind::Conflict, TransactionError::Conflict),
     (
         RejectionKind::ConditionFailed,
@@ -40,6 +40,7 @@ pub(crate) const REJECTIONS: [(RejectionKind, TransactionError); 5] = [
     (RejectionKind::ClaimLost, TransactionError::ClaimLost),
     (RejectionKind::WriteRefused, TransactionError::WriteRefused),
     (RejectionKind::OutOfBounds, TransactionError::OutOfBounds),
+    (RejectionKind::QueueFull, TransactionError::QueueFull),
 ];
 
 pub(crate) fn error_of(kind: RejectionKind) -> TransactionError {

@@ -102,6 +102,7 @@ async fn create(all: &Collection, args: &QueueCreate) -> Result<StreamRecord, Fa
     put(&mut body, "durable", Some(true));
     put(&mut body, "sync", Some(SyncMode::OnCommit));
     put(&mut body, "routing", Some(Routing::Murmur2));
+    put(&mut body, "spread_keyless", Some(args.shards > Some(1)));
     put(&mut body, "queue", Some(with_flags(&defaults(), args)));
     let mut body = Value::Object(body);
     args.replication

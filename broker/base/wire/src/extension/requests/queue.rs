@@ -68,7 +68,8 @@ impl AddedJob {
     pub const ADDED: u16 = 0;
     /// Another job has the id.
     pub const EXISTS: u16 = 1;
-    /// The id points to another shard, so only a transaction can add the job.
+    /// The id points to another shard, so only a transaction can add the job. To keep their order, the later jobs of
+    /// the request are not added either, and get this outcome too.
     pub const ELSEWHERE: u16 = 2;
     /// A recurring schedule has the id.
     pub const RECURS: u16 = 3;
@@ -280,6 +281,10 @@ item! {
         keep_ms: Option<u64>,
         /// The stream's incarnation when the id was read or the claim was made.
         incarnation: Option<u64>,
+        /// As in [`QueueAdd`], if a [`JobWrite::ADD`] must keep its order with that sender's other requests.
+        sender: Option<u64>,
+        /// As in [`QueueAdd`]. It is ignored without a sender.
+        request: u64,
     }
 }
 

@@ -59,6 +59,8 @@ errors! {
     1007 NotEnabled "transactions_not_enabled",
     /// The transaction aborted, because an add would take a counter past a bound that the transaction has set.
     1008 OutOfBounds "out_of_bounds",
+    /// The transaction aborted, because a queue has no room for one of its jobs.
+    1009 QueueFull "queue_full",
 }
 
 impl TransactionError {

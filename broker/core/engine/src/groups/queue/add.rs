@@ -112,6 +112,7 @@ impl Groups {
             delayed: Vec::new(),
         };
         let mut seen = BTreeSet::new();
+        let mut is_behind_transaction = false;
         for (index, job) in add.jobs.iter().enumerate() {
             let stamp = Stamp {
                 sender: add.sender,
@@ -121,8 +122,10 @@ impl Groups {
             let is_twice = job.id.as_ref().is_some_and(|id| !seen.insert(id));
             let earlier = self.core.queue.table.senders.find(stamp);
             let known = (earlier.map(|offset| Added::New(offset.map(Offset))))
+                .or_else(|| is_behind_transaction.then_some(Added::Elsewhere))
                 .or_else(|| is_twice.then_some(Added::Exists))
                 .or_else(|| self.why_not_added(job.id.as_ref()?));
+            is_behind_transaction |= known == Some(Added::Elsewhere);
             appending.outcomes.push(known.unwrap_or(Added::New(None)));
             if known.is_some() {
                 continue;

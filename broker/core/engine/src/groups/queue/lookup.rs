@@ -269,7 +269,11 @@ impl Groups {
         let has_failed = |it| {
             matches!(
                 it,
-                JobState::Dead | JobState::Cancelled | JobState::Expired | JobState::Absent
+                JobState::Dead
+                    | JobState::Cancelled
+                    | JobState::Expired
+                    | JobState::Forgotten
+                    | JobState::Absent
             )
         };
         (!states().any(has_failed)).then_some(JobState::Done)
@@ -280,6 +284,16 @@ impl Groups {
         let queue = &self.core.queue;
         let named = queue.table.id(id).map(|entry| Place::Named(entry.named));
         queue.is_busy(id) || named.and_then(|it| self.taken_by(it)) == Some(JobState::Waiting)
+    }
+
+    /// Whether a recurring schedule with this id would replace or hide a queue's job.
+    pub(in crate::groups) fn knows_job(&self, id: &JobId) -> bool {
+        match self.locate(id) {
+            Place::Scheduled { .. } => self.core.queue.table.is_tracking(),
+            Place::Named(Named::InStream { .. } | Named::Elsewhere { .. }) => true,
+            Place::Named(Named::Cancelled { .. }) | Place::Nowhere => self.core.queue.is_busy(id),
+            Place::Recurring => false,
+        }
     }
 
     pub(super) fn place_of(&self, job: &JobName) -> Place {

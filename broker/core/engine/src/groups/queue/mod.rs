@@ -26,7 +26,7 @@ use self::lookup::{Action, Lookup, Waits};
 pub(super) use self::records::{Ended, Ending, QueueRecord};
 pub use self::request::{
     Added, AdoptedJob, EndedAttempt, FoundJob, JobId, JobName, JobPart, JobWrite, JobWriteAction,
-    NewJob, Pointer, QueueCall, QueueCounts, QueueReply, QueueRequest, QueueSettings,
+    NewJob, Pointer, QueueCall, QueueCounts, QueueReply, QueueRequest, QueueSettings, RequestId,
 };
 pub(super) use self::table::Table;
 pub(super) use self::tag::JobTag;

@@ -126,6 +126,8 @@ pub enum JobWriteAction {
         job: NewJob,
         owner: Arc<str>,
         pointed_to: Option<u32>,
+        /// Orders the job among its sender's requests, as the numbers of a [`QueueCall::Add`] do.
+        request: Option<RequestId>,
     },
     /// Takes an id for a job that another shard gets. On the id's home, `target` is that shard.
     Take {
@@ -139,6 +141,13 @@ pub enum JobWriteAction {
         offset: Offset,
         result: Option<Bytes>,
     },
+}
+
+/// Names one request of a client that adds jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestId {
+    pub sender: u64,
+    pub number: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,7 +168,7 @@ pub enum Added {
     /// The job is new. A delayed one has no offset yet.
     New(Option<Offset>),
     Exists,
-    /// The id points to another shard.
+    /// The id points to another shard, or the job follows one in its request whose id does.
     Elsewhere,
     /// A recurring schedule has the id.
     Recurs,

@@ -11,7 +11,8 @@ use felix_model::{ProducerId, TimeMs, key_hash};
 
 use super::lookup::Place;
 use super::records::Named;
-use super::{Ending, JobId, JobName, JobTag, JobWrite, JobWriteAction};
+use super::senders::Stamp;
+use super::{Ending, JobId, JobName, JobTag, JobWrite, JobWriteAction, RequestId};
 use crate::groups::fold::Phase;
 use crate::groups::log::{Fields, Writer, decode_single};
 use crate::groups::{GroupName, GroupRefused, Groups, JobState, NewSchedule};
@@ -53,6 +54,8 @@ struct Reserved {
     added: BTreeSet<JobId>,
     /// The hashes of the keys of the jobs to add.
     keys: BTreeSet<u64>,
+    /// The sender of those jobs, if they must keep their order with its other requests.
+    sender: Option<u64>,
     unscheduled: BTreeSet<JobId>,
     cancelled: BTreeSet<u64>,
 }
@@ -120,7 +123,10 @@ impl Reserved {
         match &intent {
             Intent::Add(schedule) => {
                 self.ids.insert(schedule.id.clone());
-                let key = decode_single(&schedule.batch).and_then(|record| record.key);
+                let record = decode_single(&schedule.batch);
+                let stamp = record.as_ref().and_then(|it| JobTag::of(it)?.stamp);
+                self.sender = self.sender.or(stamp.map(|it| it.sender));
+                let key = record.and_then(|record| record.key);
                 self.keys.extend(key.as_deref().map(key_hash));
             }
             Intent::Take { id, .. } => drop(self.ids.insert(id.clone())),
@@ -183,6 +189,10 @@ impl Intents {
         self.0.values().any(|it| it.keys.contains(&key_hash(key)))
     }
 
+    fn has_sender(&self, sender: u64) -> bool {
+        self.0.values().any(|it| it.sender == Some(sender))
+    }
+
     pub(in crate::groups) fn unschedules(&self, id: &JobId) -> bool {
         self.0.values().any(|it| it.unscheduled.contains(id))
     }
@@ -212,17 +222,19 @@ impl Groups {
                     job,
                     owner,
                     pointed_to,
+                    request,
                 } => {
                     self.track_any(&group, keep_ms).map_err(refused)?;
+                    let stamp = request.map(|it| self.take_turn(it, &planned)).transpose()?;
                     let id = job.id.clone().ok_or_else(|| refused("a job has no id"))?;
                     self.check_free(&id, pointed_to, &planned)?;
-                    self.check_room_for_job().map_err(refused)?;
+                    self.check_room_for_job().map_err(full)?;
                     if self.schedules.is_paused {
-                        return Err(refused(GroupRefused::StorageFull));
+                        return Err(full(GroupRefused::StorageFull));
                     }
                     // The due time 0 puts the job before all delayed ones, whatever the clock says.
                     let due = job.due.filter(|due| *due > self.core.wall());
-                    let tag = JobTag::new(&job, &owner, None);
+                    let tag = JobTag::new(&job, &owner, stamp);
                     let schedule = self.schedule_of_job(id, due.unwrap_or_default(), &job, &tag);
                     Some(Intent::Add(schedule.map_err(refused)?))
                 }
@@ -263,6 +275,25 @@ impl Groups {
             true => self.track(name, keep_ms),
             false => Ok(()),
         }
+    }
+
+    /// Keeps a job in the order of its sender's requests, also if the client has given up on one of them.
+    fn take_turn(&mut self, request: RequestId, own: &Reserved) -> Result<Stamp, Rejection> {
+        let RequestId { sender, number } = request;
+        let now = self.core.wall();
+        let queue = &mut self.core.queue;
+        if !queue.table.senders.admit(sender, number, now) {
+            return Err(refused(GroupRefused::StaleAdd));
+        }
+        if queue.intents.has_sender(sender) {
+            let message = "an earlier add of this client has not ended yet";
+            return Err(conflict(message.to_owned()));
+        }
+        Ok(Stamp {
+            sender,
+            request: number,
+            index: own.intents.len() as u64,
+        })
     }
 
     fn check_free(
@@ -372,6 +403,13 @@ impl Groups {
 fn refused(why: impl std::fmt::Display) -> Rejection {
     Rejection {
         kind: RejectionKind::WriteRefused,
+        message: why.to_string(),
+    }
+}
+
+fn full(why: GroupRefused) -> Rejection {
+    Rejection {
+        kind: RejectionKind::QueueFull,
         message: why.to_string(),
     }
 }

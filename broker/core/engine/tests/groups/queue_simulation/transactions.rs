@@ -108,6 +108,7 @@ impl Run {
             job,
             owner: "ann".into(),
             pointed_to: old.filter(|_| shard == home).map(number),
+            request: None,
         };
         transaction.write(shard, add);
         transaction.calls.push((call, Answer::Changed(true)));
