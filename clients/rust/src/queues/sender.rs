@@ -5,6 +5,7 @@
 //! of callers that have gone are dropped unsent, which bounds the backlog.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use felix_wire::extension::requests::{AddedJob, JOBS_PER_ADD_MAX, List, QueueAdd};
 use tokio::sync::{oneshot, watch};
@@ -144,21 +145,22 @@ impl Queue {
         });
     }
 
-    /// Reads the layout, and places the first calls if they have this handle's options. Returns the next call's handle.
+    /// Reads the layout, and places the first calls if this handle made them. Returns the next call's handle.
     async fn place_unplaced(&self) -> Option<Self> {
         let layout = self.layout(WhenMissing::Create).await;
-        let is_own = |jobs: &Vec<Pending>| jobs.first().is_none_or(|it| it.has_options_of(self));
         let mut senders = self.0.order.senders.lock();
         match layout {
             Ok(layout) => {
-                while let Some(jobs) = senders.unplaced.pop_front_if(|jobs| is_own(jobs)) {
+                let is_own = |it: &Pending| Arc::ptr_eq(&it.queue.0, &self.0);
+                while let Some(jobs) = senders.unplaced.pop_front_if(|it| it.iter().all(is_own)) {
                     self.place(&mut senders, &layout, jobs);
                 }
             }
             Err(failed) => {
-                let (own, others) = senders.unplaced.drain(..).partition(is_own);
+                let is_alike = |jobs: &Vec<Pending>| jobs.iter().all(|it| it.has_options_of(self));
+                let (alike, others) = senders.unplaced.drain(..).partition(is_alike);
                 senders.unplaced = others;
-                fail(own.into_iter().flatten(), &failed.into());
+                fail(alike.into_iter().flatten(), &failed.into());
             }
         }
         let next = senders.unplaced.iter().flatten().next();
