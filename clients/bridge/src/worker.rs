@@ -100,7 +100,8 @@ impl Worker {
     /// * `cancel`: tell the handler to stop. The detail says whether its time is up. The job must still be answered.
     ///   Only a job whose time is up is then reported as `failed`.
     /// * `failed`: log a failure, and call the hook.
-    /// * `stuck`: log this message.
+    /// * `stuck`: log this message as an error.
+    /// * `warning`: log this message. The job id is 0.
     pub(crate) async fn next(&self) -> Outcome {
         let batch = self.events.lock().await.next().await;
         if let Some(events) = batch {
@@ -212,10 +213,13 @@ fn runner(
     }
     let reporter = host.clone();
     let watcher = host.clone();
-    let events = host.events.clone();
+    let (events, warnings) = (host.events.clone(), host.events.clone());
     let runner = runner
         .hosted(move |patience| events.clone().probe(patience))
         .on_failure(move |failure| reporter.send("failed", &failure.job, described(failure)))
+        .on_warning(move |message| {
+            warnings.send(Event::ForHost(row!["warning", Value::int(0), message]))
+        })
         .on_stuck(move |job| {
             let message = format!("{job} has not stopped at its time limit, and keeps its slot");
             watcher.send("stuck", job, message.into());

@@ -33,7 +33,7 @@ export type WorkerEvent =
   | [kind: "stopping", id: number, detail: null]
   | [kind: "cancel", id: number, isTimeout: boolean]
   | [kind: "failed", id: number, detail: Failed]
-  | [kind: "stuck", id: number, message: string];
+  | [kind: "stuck" | "warning", id: number, message: string];
 
 /** @internal */
 export interface Mode {

@@ -82,6 +82,8 @@ class Run:
                 on_failure(failure)
             elif kind == "stuck":
                 log(logging.ERROR, detail, None)
+            elif kind == "warning":
+                log(logging.WARNING, detail, None)
             elif kind == "stopping" and (running := self._attempts.get(id)):
                 running.job.is_stopping = True
             elif kind == "cancel" and (cancelled := self._attempts.get(id)):

@@ -92,7 +92,9 @@ def test_a_handler_is_asked_to_stop_when_its_worker_has_lost_the_claim(dev, clie
         until(lambda: job.is_cancelled, "the cancellation")
 
     client.group(stream, "workers").worker(handle, visibility=1, on_failure=failures.append).run_until_empty()
-    assert [it.reason for it in failures] == ["the worker lost its claim, and asked the handler to stop"]
+    assert [(it.fate, str(it.error)) for it in failures] == [
+        ("unknown", "the worker lost its claim, and asked the handler to stop")
+    ]
 
 
 async def test_an_asyncio_handler_is_cancelled_with_its_job(dev):
@@ -134,14 +136,14 @@ async def test_a_result_that_the_broker_refuses_costs_no_other_job_its_result(de
 
 
 def test_a_worker_says_that_its_queue_is_gone(dev, client, caplog):
-    queue = client.queue("jobs", create=True)
-    job, worker = queue.add(1), queue.worker(lambda _: None)
-    with ThreadPoolExecutor() as pool:
+    job = client.queue("jobs", create=True).add(1)
+    with felix.connect(request_timeout=2) as hasty, ThreadPoolExecutor() as pool:
+        worker = hasty.queue("jobs").worker(lambda _: None)
         pool.submit(worker.run)
         try:
             job.result(PATIENCE)
             dev.felixctl("queue", "rm", "jobs", "--yes")
-            until(lambda: "the stream is gone" in caplog.text, "the warning")
+            until(lambda: "no stream `jobs`" in caplog.text, "the warning")
         finally:
             worker.stop()
 

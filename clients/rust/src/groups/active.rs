@@ -17,6 +17,7 @@ use super::consumer::is_set;
 use super::contention::Contention;
 use super::retry::settled;
 use super::time_limit::Stopwatch;
+use super::warnings::Warnings;
 use super::{AfterFailure, Claim, Group, GroupRecord, Job, JobResult, Origin};
 use crate::error::SettleFailed;
 use crate::queues::Queue;
@@ -85,6 +86,7 @@ pub(super) struct Served {
     /// The name under which the worker holds its claims.
     pub(super) worker: String,
     pub(super) visibility: Duration,
+    pub(super) warnings: Warnings,
     pub(super) stopping: watch::Sender<bool>,
     pub(super) contention: Contention,
     pub(super) slots_taken: AtomicUsize,
@@ -227,6 +229,10 @@ impl ActiveJob {
         if let Some(job) = &mut self.0.state.lock().job {
             job.result = Some(result);
         }
+    }
+
+    pub(crate) fn warn(&self, message: &str) {
+        self.0.served.warnings.warn(message);
     }
 
     /// Records that a transaction will acknowledge the job if it commits.

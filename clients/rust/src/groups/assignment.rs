@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Group;
 use super::membership::Membership;
+use super::warnings::Warnings;
 use super::worker::PAUSE;
 use crate::error::{CallFailed, Retry};
 
@@ -121,18 +122,25 @@ impl Assignment {
     pub(super) async fn run(
         self: Arc<Self>,
         group: Group,
+        warnings: Warnings,
         mut member: Membership,
         mut pause: Duration,
         closed: oneshot::Receiver<()>,
     ) {
         let heartbeats = async {
+            let mut has_warned = false;
             loop {
                 tokio::select! {
                     () = sleep(pause) => {}
                     () = self.heartbeat_now.notified() => {}
                 }
-                pause = self.heartbeat(&mut member).await.unwrap_or_else(|failed| {
-                    tracing::warn!(%failed, "the worker's heartbeat failed");
+                let renewed = self.heartbeat(&mut member).await;
+                has_warned &= renewed.is_err();
+                pause = renewed.unwrap_or_else(|failed| {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        let (name, stream) = (group.name(), group.names.stream());
+                        warnings.warn(&format!("the worker cannot reach group `{name}` of stream `{stream}`, and keeps trying: {failed}"));
+                    }
                     if failed.retry() == Retry::Fatal {
                         let mut state = self.lock();
                         state.assigned.clear();

@@ -28,6 +28,7 @@ mod sources;
 mod supervisor;
 mod time_limit;
 mod types;
+mod warnings;
 mod worker;
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

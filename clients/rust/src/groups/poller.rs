@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use felix_wire::Code;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
@@ -60,22 +59,12 @@ impl Poller {
     async fn poll_on(&mut self, settler: &Arc<Settler>) {
         let mut backoff = Backoff::new(forever(self.options.policy()));
         let mut reclaim = true;
-        let mut was_missing = false;
         while !*self.stop.borrow() && !self.out.is_closed() {
             let polled = self
                 .options
                 .group
                 .poll(self.shard, &self.options.poll(reclaim))
                 .await;
-            let is_missing = (polled.as_ref()).is_err_and(|it| it.code() == Code::NotFound.name());
-            if !std::mem::replace(&mut was_missing, is_missing) && is_missing {
-                let (stream, shard) = (self.options.group.names.stream(), self.shard);
-                tracing::warn!(
-                    stream,
-                    shard,
-                    "the stream is gone; waiting for it to be created again"
-                );
-            }
             let records = match polled {
                 Ok(records) => records,
                 Err(failed) => {

@@ -14,6 +14,7 @@ use super::emptying::Emptying;
 use super::sources::{Claimed, Route, Sources};
 use super::supervisor::{CLEANUP, FaultCheck, Handling, Supervisor};
 use super::time_limit::Probe;
+use super::warnings::Warnings;
 use super::worker::GRACE;
 use super::{ActiveJob, FailedAttempt, Group, JobFailed, KeyOrder, WorkerOptions, terminated};
 use crate::client::Client;
@@ -209,6 +210,13 @@ impl JobRunner {
         self
     }
 
+    /// Calls `hook` with each problem that fails no job, such as a lost connection or a progress that was not stored. The
+    /// worker also logs them with `tracing`. The hook must not block.
+    pub fn on_warning(mut self, hook: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.supervisor.warnings = Warnings(Some(Arc::new(hook)));
+        self
+    }
+
     /// Also stops once every job is finished or a dead letter. It waits for retries, but not for records that are not due.
     pub fn until_empty(mut self) -> Self {
         self.stops_when_empty = true;
@@ -309,11 +317,12 @@ impl JobRunner {
     /// Opens the queues, and joins all groups.
     async fn join(&mut self) -> Result<(Vec<Group>, Sources), CallFailed> {
         let mut routes = std::mem::take(&mut self.routes);
-        let mut groups = Vec::new();
+        let (mut groups, warnings) = (Vec::new(), &self.supervisor.warnings);
         for Route { options, queue, .. } in &mut routes {
             if let Some(visibility) = self.visibility {
                 *options = options.clone().visibility(visibility);
             }
+            options.warnings = warnings.clone();
             match queue {
                 Some(queue) => {
                     queue.prepare_worker().await?;

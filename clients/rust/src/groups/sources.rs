@@ -64,6 +64,7 @@ impl Sources {
                 handler_acks: route.options.handler_acks,
                 worker: route.options.name.clone(),
                 visibility: route.options.visibility,
+                warnings: route.options.warnings.clone(),
                 stopping: watch::Sender::new(false),
                 contention: Contention::new(concurrency),
                 slots_taken: AtomicUsize::new(0),

@@ -14,6 +14,7 @@ use super::active::{Cancelled, Remaining};
 use super::consumer::is_set;
 use super::failure::Wish;
 use super::time_limit::{Expiry, TimeLimit};
+use super::warnings::Warnings;
 use super::{ActiveJob, AfterFailure, FailedAttempt, Job, JobFailed, JobFate, JobSlot};
 use crate::error::{CallFailed, SettleFailed};
 
@@ -48,6 +49,7 @@ pub(super) struct Supervisor {
     pub(super) after_attempt: Option<Hook<ActiveJob>>,
     pub(super) on_failure: Option<Hook<FailedAttempt>>,
     pub(super) on_stuck: Option<Hook<ActiveJob>>,
+    pub(super) warnings: Warnings,
 }
 
 /// A handler's task. Dropping this cancels the handler, and lets the job's claim lapse.
@@ -87,7 +89,7 @@ impl Supervisor {
             }
             stale = running.job.lost_claim() => {
                 drop(settling_slot);
-                Box::pin(self.stop_without_claim(&running, stale)).await;
+                Box::pin(self.stop_without_claim(&mut running, stale)).await;
                 return Ok(());
             }
             () = is_set(&mut abandoned) => {
@@ -129,8 +131,10 @@ impl Supervisor {
         self.fail(&running.job, remaining, reason.into()).await;
     }
 
-    async fn stop_without_claim(&self, running: &Running, stale: SettleFailed) {
+    async fn stop_without_claim(&self, running: &mut Running, stale: SettleFailed) {
         drop(running.cancel(Cancelled::ClaimLost));
+        // A handler in another language is told when its task ends, and must hear that before the report.
+        drop((&mut running.task).await);
         if !running.job.was_cancelled_before(&stale).await {
             let reason = "the worker lost its claim, and asked the handler to stop".to_owned();
             self.report(&running.job, reason, JobFate::Unknown(stale));
@@ -211,7 +215,7 @@ impl Supervisor {
     }
 }
 
-fn call_hook<T>(name: &str, hook: Option<&Hook<T>>, argument: &T) {
+pub(super) fn call_hook<T: ?Sized>(name: &str, hook: Option<&Hook<T>>, argument: &T) {
     if let Some(hook) = hook
         && catch_unwind(AssertUnwindSafe(|| hook(argument))).is_err()
     {
@@ -239,9 +243,9 @@ async fn acknowledge(
         acked = held.ack() => return acked,
         () = giving_up => {}
     }
-    tracing::warn!(
+    job.warn(&format!(
         "the worker stops before the result of {job} was stored, so the job will run again"
-    );
+    ));
     Box::pin(job.release_claim()).await
 }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::assignment::{Assignment, WaitGuard};
 use super::delivery::Acks;
 use super::membership::Membership;
+use super::warnings::Warnings;
 use super::{Group, GroupRecord, Job, PollOptions, records};
 use crate::calls::{CallOptions, Repeat, millis_u32};
 use crate::error::{CallFailed, Retry};
@@ -56,6 +57,7 @@ pub struct WorkerOptions {
     pub(super) timeout: Option<Duration>,
     /// Whether each handler acknowledges its own job, in a transaction.
     pub(super) handler_acks: bool,
+    pub(super) warnings: Warnings,
 }
 
 impl Group {
@@ -72,6 +74,7 @@ impl Group {
             grace: GRACE,
             timeout: None,
             handler_acks: false,
+            warnings: Warnings::default(),
         }
     }
 }
@@ -144,6 +147,7 @@ impl WorkerOptions {
         Ok(Worker {
             heartbeats: tokio::spawn(Arc::clone(&assignment).run(
                 self.group.clone(),
+                self.warnings.clone(),
                 member,
                 pause,
                 closed,

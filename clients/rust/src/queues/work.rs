@@ -136,10 +136,11 @@ impl Queue {
         progress: impl Into<Bytes>,
     ) -> Result<(), CallFailed> {
         let (offset, attempts) = (job.offset, job.attempts);
+        let claim = Claim { offset, attempts };
         let call = QueueProgress {
             shard: job.shard,
             group: self.group_name(),
-            claim: Claim { offset, attempts },
+            claim,
             progress: progress.into(),
             incarnation: job.origin.known_incarnation(),
         };
@@ -147,7 +148,13 @@ impl Queue {
         let settled = match self.ask(job.shard, call, how).await {
             Err(failed) if failed.retry() != Retry::Fatal => {
                 let (queue, id) = (self.name(), Self::id_of(job));
-                tracing::warn!(queue, id, %failed, "cannot store a job's progress; the job goes on");
+                let message = format!(
+                    "job {id} of queue `{queue}` goes on, but its progress was not stored: {failed}"
+                );
+                match self.group().active_job(job.origin, job.shard, claim) {
+                    Some(active) => active.warn(&message),
+                    None => tracing::warn!("{message}"),
+                }
                 return Ok(());
             }
             settled => settled?,

@@ -125,7 +125,7 @@ impl Reserved {
                 self.ids.insert(schedule.id.clone());
                 let record = decode_single(&schedule.batch);
                 let stamp = record.as_ref().and_then(|it| JobTag::of(it)?.stamp);
-                self.sender = self.sender.or(stamp.map(|it| it.sender));
+                self.sender = stamp.map(|it| it.sender).or(self.sender);
                 let key = record.and_then(|record| record.key);
                 self.keys.extend(key.as_deref().map(key_hash));
             }
