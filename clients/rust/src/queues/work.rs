@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_wire::extension::requests::{Claim, JOB_ID_HEADER, QueueGet, QueueProgress};
+use felix_wire::extension::requests::{self as wire, JOB_ID_HEADER, QueueGet, QueueProgress};
 use tokio::time::sleep;
 
 use super::handle::{LOOK_INTERVAL, WAIT_MAX};
@@ -14,7 +14,7 @@ use super::{Queue, QueueJobState};
 use crate::calls::{CallOptions, Repeat, millis_u32};
 use crate::error::{CallFailed, Refused, Retry};
 use crate::groups::{
-    AckedBy, ActiveJob, GroupRecord, JobAddress, JobFailed, JobResult, JobRunner, unsettled,
+    AckedBy, ActiveJob, Claim, GroupRecord, JobAddress, JobFailed, JobResult, JobRunner, unsettled,
 };
 use crate::transactions::{Transaction, Transactions};
 
@@ -136,11 +136,10 @@ impl Queue {
         progress: impl Into<Bytes>,
     ) -> Result<(), CallFailed> {
         let (offset, attempts) = (job.offset, job.attempts);
-        let claim = Claim { offset, attempts };
         let call = QueueProgress {
             shard: job.shard,
             group: self.group_name(),
-            claim,
+            claim: wire::Claim { offset, attempts },
             progress: progress.into(),
             incarnation: job.origin.known_incarnation(),
         };
@@ -151,7 +150,10 @@ impl Queue {
                 let message = format!(
                     "job {id} of queue `{queue}` goes on, but its progress was not stored: {failed}"
                 );
-                match self.group().active_job(job.origin, job.shard, claim) {
+                match self
+                    .group()
+                    .active_job(job.origin, job.shard, Claim { offset, attempts })
+                {
                     Some(active) => active.warn(&message),
                     None => tracing::warn!("{message}"),
                 }

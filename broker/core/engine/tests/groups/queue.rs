@@ -481,11 +481,12 @@ fn begin_as_request(world: &mut World, number: u64, id: &str) -> Result<(), Reje
     let begin = control(BEGIN, number, number);
     let ticket = world.control_all(begin, Acks::new(), Vec::new(), vec![write(add)]);
     world.settle();
-    match world.taken(ticket).unwrap() {
-        GroupReply::Control(Ok(())) => Ok(()),
-        GroupReply::Control(Err(ControlRefused::Rejected(why))) => Err(why.kind),
-        reply => panic!("{reply:?}"),
+    let reply = world.taken(ticket).unwrap();
+    if let GroupReply::Control(Err(ControlRefused::Rejected(why))) = reply {
+        return Err(why.kind);
     }
+    assert!(matches!(reply, GroupReply::Control(Ok(()))), "{reply:?}");
+    Ok(())
 }
 
 fn commit(world: &mut World, number: u64) {
