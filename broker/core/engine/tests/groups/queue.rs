@@ -212,13 +212,13 @@ fn an_add_that_its_sender_gave_up_adds_nothing_after_a_later_transaction() {
 #[test]
 fn a_transaction_waits_for_its_senders_earlier_one() {
     let mut world = queue();
-    begin_as_request(&mut world, 1, "first").unwrap();
+    begin_as_request(&mut world, 10, "first").unwrap();
     world.crash(0);
-    let begun = begin_as_request(&mut world, 2, "second");
+    let begun = begin_as_request(&mut world, 11, "second");
     assert_eq!(begun, Err(RejectionKind::Conflict));
-    commit(&mut world, 1);
-    begin_as_request(&mut world, 3, "second").unwrap();
-    commit(&mut world, 3);
+    commit(&mut world, 10);
+    begin_as_request(&mut world, 20, "second").unwrap();
+    commit(&mut world, 20);
     assert_eq!(world.finish_all("result"), ["first", "second"]);
 }
 
@@ -490,7 +490,7 @@ fn begin_as_request(world: &mut World, number: u64, id: &str) -> Result<(), Reje
 }
 
 fn commit(world: &mut World, number: u64) {
-    let marker = control(Step::Marker(Outcome::Commit), number, 100 + number);
+    let marker = control(Step::Marker(Outcome::Commit), number, number + 1);
     world.control(marker, GROUP, Vec::new());
     world.settle();
 }
