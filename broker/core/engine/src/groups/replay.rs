@@ -108,7 +108,8 @@ impl Replay {
     /// [`Self::earlier_batch`] before the batch that follows the checkpoint.
     pub fn take_earlier(&mut self) -> Option<Range<Offset>> {
         std::mem::take(&mut self.has_new_earlier).then_some(())?;
-        Some(Offset(self.earlier.min()?)..Offset(self.earlier.max()? + 1))
+        // A log reads only whole batches. The checkpoint begins one, but the last needed record may not end its own.
+        Some(Offset(self.earlier.min()?)..Offset(self.checkpoint))
     }
 
     /// Applies a batch of [`Self::take_earlier`].

@@ -13,8 +13,8 @@ use felix_engine::{AppendRefused, Batch, CommitWhen};
 use felix_model::batch::thin;
 use felix_model::transaction::{Control, IdHash, ProducerEpoch, Stamp, Step};
 use felix_model::{
-    BatchBuilder, BatchHeader, BatchOptions, Generation, Offset, ProducerId, Record, Records,
-    ShardIndex, TimeMs, patch,
+    BatchBuilder, BatchOptions, Generation, Offset, ProducerId, Record, Records, ShardIndex,
+    TimeMs, patch,
 };
 
 #[derive(Debug)]
@@ -426,9 +426,9 @@ impl World {
             if let Some(range) = replay.take_earlier()
                 && self.omitted != Some(RecoveryStep::EarlierBatches)
             {
-                let is_within = |(batch, end): &&(Bytes, Offset)| {
-                    range.start < *end && BatchHeader::parse(batch).unwrap().base() < range.end
-                };
+                // Like the journal, this reads no batch that ends after the range.
+                let is_within =
+                    |(_, end): &&(Bytes, Offset)| range.start < *end && *end <= range.end;
                 for (earlier, _) in self.group_log.iter().filter(is_within) {
                     replay.earlier_batch(earlier).unwrap();
                 }
