@@ -220,7 +220,9 @@ async fn skipping_a_lost_manifest_gives_up_only_the_whole_pieces_that_left_the_d
     let last = upload_three_pieces(&home, &client).await?;
     // This size ends in the middle of the second piece.
     (home.ok(&["stream", "set", "s", "--local-retention-size", "8MiB"])).await?;
-    let local_start = wait_until_off_disk(&client, 0).await?.local_start;
+    // Whole segments leave before the rest is trimmed, so the start may move in two steps.
+    let shard = wait_until_off_disk(&client, 2 * FILLERS_IN_PIECE - 1).await?;
+    let local_start = shard.local_start;
     assert_eq!(local_start, 2 * FILLERS_IN_PIECE);
     node.kill().await?;
     for manifest in objects(&home.path().join("store"), "manifest")? {
