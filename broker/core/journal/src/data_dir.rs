@@ -3,6 +3,7 @@
 //! ```text
 //! <root>/lock                                                        locked while a process uses it
 //! <root>/identity.json                                               format, cluster, node
+//! <root>/write-ahead.0, write-ahead.1                                the newest records of many logs
 //! <root>/streams/<tenant>/<namespace>/<stream>@<incarnation>/<shard>/data/    one log
 //! <root>/streams/<tenant>/<namespace>/<stream>@<incarnation>/<shard>/group/   its group log
 //! <root>/caches/<tenant>/<namespace>/<cache>@<incarnation>/<shard>/data/      one log
@@ -19,8 +20,11 @@ use serde::{Deserialize, Serialize};
 use crate::disk::{Disk, DiskError, DiskFile, IoContext};
 use crate::{durable, spare};
 
-/// The layout version that this build reads and writes. It refuses a newer layout and upgrades an older one.
-pub const FORMAT_VERSION: u32 = 1;
+/// The newest layout version that this build reads. In version 2, records may be only in the write-ahead files.
+pub const FORMAT_VERSION: u32 = 2;
+
+/// The layout version of a new directory, which earlier releases can read too; see [`raise_format`].
+const FIRST_FORMAT: u32 = 1;
 
 /// The file that a cluster's restore leaves in a new data directory. It names the directory's share of the backup, and
 /// lets any node claim the directory.
@@ -215,6 +219,24 @@ pub fn keep_identity(
     tracing::error!(root = %root.display(), "files were removed from the data directory; rewriting {IDENTITY}");
     durable::create_dirs(disk, root)?;
     write_identity(disk, root, identity)
+}
+
+/// Gives a directory in use the newest format, which earlier releases refuse. Call it before
+/// [`crate::Journal::use_write_ahead`], because after a power cut they would open its logs without the newest records.
+pub fn raise_format(
+    disk: &dyn Disk,
+    root: &Path,
+    identity: &mut Identity,
+) -> Result<(), DataDirRefused> {
+    if identity.format < FORMAT_VERSION {
+        let raised = Identity {
+            format: FORMAT_VERSION,
+            ..identity.clone()
+        };
+        write_identity(disk, root, &raised)?;
+        *identity = raised;
+    }
+    Ok(())
 }
 
 fn is_damaged(file: &[u8], spare: &[u8]) -> bool {
@@ -478,7 +500,7 @@ fn claim(
         });
     }
     let identity = Identity {
-        format: FORMAT_VERSION,
+        format: FIRST_FORMAT,
         cluster: cluster.clone(),
         node: node.clone(),
     };
@@ -536,13 +558,13 @@ mod tests {
         durable::replace(
             &disk,
             Path::new("/data/identity.json"),
-            b"{\"format\":2,\"x\":1}",
+            b"{\"format\":3,\"x\":1}",
         )
         .unwrap();
         let refused = DataDir::open(&disk, Path::new("/data"), &cluster, &node).unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "/data has format 2; this build reads up to 1: start the newer build"
+            "/data has format 3; this build reads up to 2: start the newer build"
         );
     }
 

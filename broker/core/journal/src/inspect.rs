@@ -26,7 +26,11 @@ pub fn read_batches(
     mut each: impl FnMut(&Bytes) -> io::Result<()>,
 ) -> io::Result<()> {
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
-    let segments = Listing::read(disk, dir).map_err(io::Error::other)?.logs;
+    let listing = Listing::read(disk, dir).map_err(io::Error::other)?;
+    if let Err(OpenRefused::Io(error)) = listing.tail.check_readable(disk, dir) {
+        return Err(io::Error::other(error));
+    }
+    let segments = listing.logs;
     if segments.is_empty() {
         return Err(invalid(format!("{} has no segment files", dir.display())));
     }
@@ -222,7 +226,14 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Inspection, DiskError> {
         segments,
     };
     match plan(disk, dir, u64::MAX) {
-        Ok(plan) => inspection.judge(dir, plan.cut),
+        Ok(plan) => match plan.tail.check_readable(disk, dir) {
+            Ok(()) => inspection.judge(dir, plan.cut),
+            Err(OpenRefused::Damaged(damage)) => inspection.refuse(&damage),
+            Err(unreplayed) => {
+                inspection.verdict = Verdict::WouldRepair;
+                inspection.reason = Some(unreplayed.to_string());
+            }
+        },
         Err(OpenRefused::Damaged(damage)) => inspection.refuse(&damage),
         Err(OpenRefused::Io(error)) => return Err(error),
         Err(OpenRefused::InUse { dir }) => {

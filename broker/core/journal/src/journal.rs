@@ -1,7 +1,9 @@
 //! The journal of one data directory. A few threads write all of its logs.
 //!
 //! ```text
-//!   write() -> inbox of the log -> queue of logs -> writer threads: one write (and one sync) per group
+//!   write() -> inbox of the log -> queue of logs -> writer threads: one write per group
+//!                                                        |
+//!                                   a sync of the segment, or one round of a write-ahead file for many logs
 //!                                                        |
 //!                                   written / flushed / failed, then flush, seal and prepare
 //!                                                        |
@@ -35,11 +37,13 @@ mod queue;
 mod queued_log;
 mod retain;
 mod room;
+mod rounds;
 mod spelling;
+mod write_ahead;
 
 pub use activity::{Calls, DiskActivity};
 pub use metered::disk_with_ballast;
-use pool::Pool;
+use pool::{Pool, Turn};
 use queued_log::QueuedLog;
 pub use room::DiskSpace;
 
@@ -160,10 +164,11 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Starts the threads. All logs are under `root`, and the journal monitors the free space of its file system.
+    /// Replays the write-ahead files and starts the threads. All logs are under `root`, and the journal monitors the
+    /// free space of its file system.
     ///
     /// # Errors
-    /// Fails if a thread cannot be started or the free space cannot be read.
+    /// Fails if a thread cannot be started, or if the logs cannot be listed or the free space cannot be read.
     pub fn start(
         disk: Arc<dyn Disk>,
         root: &Path,
@@ -172,6 +177,13 @@ impl Journal {
         let pool = Pool::new(disk, root, options)?;
         let threads = pool::Threads::start(&pool, options)?;
         Ok(Self { pool, threads })
+    }
+
+    /// Lets logs in `OnCommit` mode share their flushes from now on, through two write-ahead files of about
+    /// `file_bytes` each. All logs must then be where [`crate::data_dir`] puts them, or a replay would not find them.
+    /// Blocking.
+    pub fn use_write_ahead(&self, file_bytes: u64) {
+        self.pool.write_ahead().begin(self.room().limit(file_bytes));
     }
 
     /// Opens and recovers a log. Blocking. A directory can have only one open log, so this waits if an earlier log in
@@ -294,7 +306,8 @@ impl LogHandle {
             felix_model::BatchHeader::parse(&batch).is_ok_and(|header| header.next_offset() == end)
         );
         if self.owner.queued_log.push(batch) {
-            self.owner.pool.write_later(&self.owner.queued_log);
+            let turn = Turn::Write(Arc::clone(&self.owner.queued_log));
+            self.owner.pool.queue(turn);
         }
     }
 

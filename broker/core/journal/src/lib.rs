@@ -26,6 +26,7 @@ pub mod repair;
 pub mod replica;
 pub mod spare;
 pub mod usage;
+mod write_ahead;
 
 pub use data_dir::{DataDir, DataDirRefused, Identity, LogLocation};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};

@@ -51,6 +51,24 @@ pub const CHORE_THREADS: usize = 2;
 /// The most bytes in one write. Larger writes are no faster and would delay other logs.
 pub const GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The size at which a write-ahead file is full. A checkpoint flushes every busy log once, so a file must hold many
+/// records of each. A start after a crash reads both files.
+pub const WRITE_AHEAD_FILE_BYTES: u64 = 32 * 1024 * 1024;
+
+/// The most zeros by which a write-ahead file grows at once. One round waits for them.
+pub const WRITE_AHEAD_STEP_BYTES: u64 = 256 * 1024;
+
+/// The largest write that goes through the write-ahead files. For a larger one, a flush of its own segment costs less
+/// than writing it twice.
+pub const WRITE_AHEAD_ENTRY_BYTES_MAX: u64 = 64 * 1024;
+
+/// How long a write-ahead file is used before it is replaced, so that it does not keep deleted records for long.
+pub const WRITE_AHEAD_USE_MS: u64 = 60_000;
+
+/// How long after the last round an empty one is written. Without it, damage to the last round would look like a write
+/// that a crash tore.
+pub const WRITE_AHEAD_CONFIRM_MS: u64 = 500;
+
 /// The default flush interval of `periodic` logs.
 pub const PERIODIC_FLUSH_MS: u64 = 250;
 

@@ -33,6 +33,7 @@ mod seal;
 mod segment;
 mod shared;
 mod sync;
+mod ticket;
 mod trim;
 
 pub use chores::{PrepareJob, SealJob};
@@ -47,6 +48,7 @@ pub use presence::missing_start;
 pub use retain::TruncateRefused;
 pub use retention::{RetainJob, RetentionPolicy, is_worth_freeing};
 pub use sync::SyncJob;
+pub use ticket::accept_lost_tail;
 
 pub(crate) use compact::Pace;
 pub(crate) use end::End;
@@ -61,6 +63,7 @@ pub(crate) use scan::{Scan, Stop, valid_after};
 pub(crate) use seal::{Seal, UNCOVERED_BYTES};
 pub(crate) use segment::{SearchFailed, Segment};
 pub(crate) use shared::SharedLog;
+pub(crate) use ticket::{Tail, Ticket, has_rebooted};
 
 /// The path of a log's durable mark, the file that records how far the log has been synced.
 pub(crate) fn mark_file(dir: &Path) -> PathBuf {
@@ -98,6 +101,8 @@ pub struct Log {
     entries_changed: u64,
     entries_synced: u64,
     mark_file: Option<Arc<dyn DiskFile>>,
+    /// Set while the end of the active segment may be durable only in the write-ahead files.
+    ticket: Option<Ticket>,
 }
 
 impl Log {
@@ -212,7 +217,8 @@ impl Log {
             let path = self.active.path(&self.shared);
             let error = DiskError::new("write", &path, &error);
             tracing::error!(%error, position, "write failed");
-            if let Err(undo) = self.undo(file.as_ref(), &path, position, error.is_full()) {
+            let is_final = error.is_full() || self.ticket.is_some();
+            if let Err(undo) = self.undo(file.as_ref(), &path, position, is_final) {
                 tracing::error!(error = %undo, "cannot undo a failed write; the log takes no more writes");
                 self.shared.poison();
             }
@@ -227,9 +233,9 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates the bytes that a failed write left. Set `is_final` if the disk was full, so that the truncation is
-    /// also synced. In that case the caller is told that nothing was written, so a power cut must not bring the bytes
-    /// back.
+    /// Truncates the bytes that a failed write left. With `is_final`, the truncation is also synced, so that a power
+    /// cut cannot bring the bytes back. That is needed if the disk was full, because the caller is told that nothing
+    /// was written. It is also needed under a ticket, because the next commit will not sync this file.
     fn undo(
         &self,
         file: &dyn DiskFile,
@@ -344,8 +350,10 @@ impl Log {
         Ok(())
     }
 
-    /// Starts a new segment without syncing. The next sync covers the old segment and the new directory entry.
+    /// Starts a new segment. Only a log with a ticket syncs here. Otherwise the next sync covers the old segment and
+    /// the new directory entry.
     fn roll(&mut self) -> Result<(), AppendFailed> {
+        self.return_ticket().map_err(|_| AppendFailed::Poisoned)?;
         let io = |error: DiskError| {
             if error.is_full() {
                 AppendFailed::Full

@@ -61,6 +61,7 @@ pub fn cut(
     position: u64,
 ) -> Result<Repaired, RepairRefused> {
     let listing = Listing::read(disk, dir)?;
+    listing.tail.check_replayed(dir)?;
     if let Some(damage) = listing.bad_manifest {
         return Err(RepairRefused::DamagedBefore(damage));
     }

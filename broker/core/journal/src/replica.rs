@@ -22,7 +22,7 @@ mod prefix;
 mod salvage;
 mod survivors;
 
-pub use crate::log::missing_start;
+pub use crate::log::{accept_lost_tail, missing_start};
 pub use aside::set_aside;
 pub use generations::Generations;
 pub use mend::{NotMended, Source, mend};
@@ -122,7 +122,8 @@ pub fn keep_damaged_copy(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
 /// Whether the closed log in `dir` exists and has everything that was flushed. Changes nothing.
 pub fn is_intact(disk: &dyn Disk, dir: &Path, options: LogOptions) -> Result<bool, OpenRefused> {
     let plan = crate::log::plan(disk, dir, options.verify_bytes)?;
-    Ok(!plan.segments.is_empty() && plan.lost_durable_bytes() == 0)
+    plan.tail.check_replayed(dir)?;
+    Ok(!plan.segments.is_empty() && !plan.tail.is_lost && plan.lost_durable_bytes() == 0)
 }
 
 fn staged(dir: &Path) -> PathBuf {

@@ -5,67 +5,17 @@
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 
+use crate::common::events::{Event, Events, Listener};
 use crate::common::{batch, batch_at, expected, values};
 use bytes::Bytes;
 use felix_journal::disk::{CallKind, Fault};
 use felix_journal::{
-    Completions, Journal, JournalOptions, Log, LogHandle, LogOptions, OpenRefused, RetentionPolicy,
-    SimDisk, SyncFailed, SyncMode, WriteFailure,
+    Journal, JournalOptions, Log, LogHandle, LogOptions, OpenRefused, RetentionPolicy, SimDisk,
+    SyncFailed, SyncMode, WriteFailure,
 };
 use felix_model::forms::{KeyedBuilder, TransactionRecord};
 use felix_model::transaction::{Control, IdHash, Outcome, ProducerEpoch, Stamp, Step};
 use felix_model::{Offset, TimeMs};
-
-/// One completion that the journal reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Event {
-    Written(u64),
-    Flushed(u64),
-    Failed(u64, WriteFailure),
-}
-
-/// A log's completions, in order.
-#[derive(Default)]
-struct Events {
-    events: Mutex<Vec<Event>>,
-    changed: Condvar,
-}
-
-impl Events {
-    fn tell(&self, event: Event) {
-        self.events.lock().unwrap().push(event);
-        self.changed.notify_all();
-    }
-
-    /// Waits for a matching event, and returns all events so far.
-    fn wait(&self, wanted: impl Fn(&Event) -> bool) -> Vec<Event> {
-        let mut events = self.events.lock().unwrap();
-        while !events.iter().any(&wanted) {
-            events = self.changed.wait(events).unwrap();
-        }
-        events.clone()
-    }
-
-    fn all(&self) -> Vec<Event> {
-        self.events.lock().unwrap().clone()
-    }
-}
-
-struct Listener(Arc<Events>);
-
-impl Completions for Listener {
-    fn written(&self, end: Offset) {
-        self.0.tell(Event::Written(end.0));
-    }
-
-    fn flushed(&self, end: Offset) {
-        self.0.tell(Event::Flushed(end.0));
-    }
-
-    fn failed(&self, from: Offset, why: WriteFailure) {
-        self.0.tell(Event::Failed(from.0, why));
-    }
-}
 
 fn start(disk: &SimDisk) -> Journal {
     Journal::start(

@@ -16,3 +16,4 @@ mod mend;
 mod replica;
 mod retention;
 mod spelling;
+mod write_ahead;

@@ -140,6 +140,9 @@ impl Store {
         match op {
             DiskOp::Open => {
                 replica::finish_replacement(disk.as_ref(), dir)?;
+                if self.context.promises.get(&self.id).forgotten == Forgotten::Anything {
+                    replica::accept_lost_tail(disk.as_ref(), dir)?;
+                }
                 self.check_start()?;
             }
             DiskOp::OpenIntact => {

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use felix_journal::data_dir;
+use felix_journal::limits::WRITE_AHEAD_FILE_BYTES;
+use felix_meta::SAFE_DEFAULTS;
 use felix_model::TimeMs;
 use parking_lot::Mutex;
 
@@ -37,6 +39,9 @@ const PINNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How soon the broker saves that its clock is wrong.
 const FILE_TIMES_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How soon after `cluster finalize` the broker begins to use its write-ahead files.
+const FINALIZE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often compacted streams are checked.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
@@ -73,9 +78,13 @@ impl Running {
         self.every(QUEUES_INTERVAL, move |_| {
             queue_retention::apply(&shared, seconds.fetch_add(1, Ordering::Relaxed));
         });
-        let identity = self.data_dir.identity().clone();
+        let identity = Arc::new(Mutex::new(self.data_dir.identity().clone()));
+        let kept = Arc::clone(&identity);
         self.every(RETENTION_INTERVAL, move |shared| {
-            keep_identity(shared, &identity)
+            keep_identity(shared, &kept.lock())
+        });
+        self.every(FINALIZE_INTERVAL, move |shared| {
+            use_write_ahead(shared, &mut identity.lock())
         });
         let saved_floor = Arc::new(Mutex::new(TimeMs::ZERO));
         self.every(FILE_TIMES_INTERVAL, move |shared| {
@@ -178,6 +187,25 @@ fn keep_identity(shared: &BrokerContext, identity: &felix_journal::Identity) {
     let store = &shared.shards.store;
     if let Err(error) = data_dir::keep_identity(store.disk.as_ref(), &store.root, identity) {
         tracing::error!(%error, "failed to write the data directory's identity, so this broker will not start from it again");
+    }
+}
+
+/// Lets the logs share their flushes, once no earlier release can come back to this data directory.
+fn use_write_ahead(shared: &BrokerContext, identity: &mut felix_journal::Identity) {
+    let catalogue = shared.names.catalogue();
+    if !catalogue
+        .cluster()
+        .enabled_features()
+        .contains(SAFE_DEFAULTS)
+    {
+        return;
+    }
+    let store = &shared.shards.store;
+    match data_dir::raise_format(store.disk.as_ref(), &store.root, identity) {
+        Ok(()) => store.journal.use_write_ahead(WRITE_AHEAD_FILE_BYTES),
+        Err(error) => {
+            tracing::warn!(%error, "cannot raise the data directory's format, so each log still flushes by itself")
+        }
     }
 }
 

@@ -128,6 +128,15 @@ struct Inner {
     boots: u64,
     locks: BTreeMap<PathBuf, Weak<dyn DiskFile>>,
     hook: Option<Hook>,
+    ignores_sync: Option<SyncFilter>,
+}
+
+type SyncFilter = Arc<dyn Fn(&Path) -> bool + Send + Sync>;
+
+impl Inner {
+    fn ignores_sync(&self, path: &Path) -> bool {
+        self.ignores_sync.as_ref().is_some_and(|it| it(path))
+    }
 }
 
 /// The root directory's node.
@@ -153,6 +162,7 @@ impl SimDisk {
                 boots: 0,
                 locks: BTreeMap::new(),
                 hook: None,
+                ignores_sync: None,
             })),
         }
     }
@@ -194,6 +204,11 @@ impl SimDisk {
     /// Sets or clears the hook that runs before every call.
     pub fn set_hook(&self, hook: Option<Hook>) {
         self.guard().hook = hook;
+    }
+
+    /// Makes the syncs of matching files and directories succeed without effect, to show that a test needs them.
+    pub fn ignore_syncs(&self, matches: impl Fn(&Path) -> bool + Send + Sync + 'static) {
+        self.guard().ignores_sync = Some(Arc::new(matches));
     }
 
     /// Flips one bit of a file, both in its synced bytes and in the bytes that a process reads.
@@ -247,6 +262,7 @@ impl SimDisk {
                 boots: inner.boots,
                 locks: BTreeMap::new(),
                 hook: None,
+                ignores_sync: inner.ignores_sync.clone(),
             })),
         }
     }
@@ -422,6 +438,7 @@ impl Disk for SimDisk {
         let (mut inner, fault) = self.enter(CallKind::SyncDir, dir, None)?;
         let id = inner.find(dir)?;
         match fault {
+            None if inner.ignores_sync(dir) => {}
             None => inner.node_mut(id)?.sync(),
             Some(Fault::Crash) if inner.random.coin() => inner.node_mut(id)?.sync(),
             Some(fault) => return Err(fault.error()),

@@ -12,8 +12,10 @@ use super::JournalOptions;
 use super::metered::MeteredDisk;
 use super::open::OpenDirs;
 use super::queue::{Agenda, Queue, Worker};
-use super::queued_log::QueuedLog;
+use super::queued_log::{Next, QueuedLog};
 use super::room::DiskSpace;
+use super::rounds::Rounds;
+use super::write_ahead::WriteAhead;
 use crate::disk::{Disk, DiskError};
 use crate::limits;
 use crate::log::{OpenFiles, PrepareJob, SealJob};
@@ -23,7 +25,9 @@ use crate::log::{OpenFiles, PrepareJob, SealJob};
 pub(super) struct Pool {
     files: Arc<OpenFiles>,
     room: Arc<DiskSpace>,
-    writes: Queue<Arc<QueuedLog>>,
+    writes: Queue<Turn>,
+    rounds: Rounds,
+    write_ahead: WriteAhead,
     writers: Mutex<Writers>,
     /// The number of threads that are waiting for a flush.
     flushing: AtomicUsize,
@@ -45,6 +49,17 @@ struct Writers {
     max: usize,
 }
 
+/// The work of a writer thread.
+#[derive(Debug)]
+pub(super) enum Turn {
+    /// Write a log's queued batches.
+    Write(Arc<QueuedLog>),
+    /// Write the waiting commits to a write-ahead file.
+    Round,
+    /// Sync a log whose round has failed.
+    Flush(Arc<QueuedLog>),
+}
+
 /// Background work that need not delay a writer thread.
 #[derive(Debug)]
 pub(super) enum Chore {
@@ -58,7 +73,9 @@ pub(super) enum Chore {
     Rest(Arc<QueuedLog>),
     /// Close a log whose handles are gone.
     Close(Arc<QueuedLog>),
-    /// Measure the disk's free space.
+    /// Make a full or failed write-ahead file ready again.
+    Checkpoint,
+    /// Measure the disk's free space, and tend the write-ahead files.
     Look,
 }
 
@@ -74,6 +91,8 @@ impl Pool {
             room: Arc::clone(&room),
         });
         let pool = Arc::new(Self {
+            write_ahead: WriteAhead::recover(Arc::clone(&disk) as _, root)?,
+            rounds: Rounds::default(),
             files: OpenFiles::new(disk, options.open_files),
             awake_left: AtomicUsize::new(options.awake_logs),
             room,
@@ -106,6 +125,10 @@ impl Pool {
         &self.room
     }
 
+    pub(super) fn write_ahead(&self) -> &WriteAhead {
+        &self.write_ahead
+    }
+
     /// Takes one of the limited slots for logs that keep their files open between writes. Returns `false` if none is
     /// free.
     pub(super) fn try_stay_awake(&self) -> bool {
@@ -115,12 +138,12 @@ impl Pool {
             .is_ok()
     }
 
-    pub(super) fn write_later(&self, queued_log: &Arc<QueuedLog>) {
-        self.writes.push(Arc::clone(queued_log));
+    pub(super) fn queue(&self, turn: Turn) {
+        self.writes.push(turn);
     }
 
     /// Runs a writer's flush. If that leaves no thread for the other logs, starts one more first.
-    pub(super) fn while_flushing(self: &Arc<Self>, flush: impl FnOnce()) {
+    pub(super) fn while_flushing<T>(self: &Arc<Self>, flush: impl FnOnce() -> T) -> T {
         let flushing = self.flushing.fetch_add(1, Ordering::AcqRel) + 1;
         let mut writers = self.writers.lock();
         let count = writers.threads.len();
@@ -132,8 +155,9 @@ impl Pool {
             writers.max = count;
         }
         drop(writers);
-        flush();
+        let result = flush();
         self.flushing.fetch_sub(1, Ordering::AcqRel);
+        result
     }
 
     fn add_writer(self: &Arc<Self>, writers: &mut Writers) -> Result<(), DiskError> {
@@ -179,14 +203,31 @@ impl Pool {
 
     fn write_until_stopped(self: &Arc<Self>) {
         let mut worker = Worker::default();
-        while let Some(queued_log) = self.writes.pop(&mut worker) {
-            while queued_log.turn(self) {
-                // Keep writing this log unless another is waiting.
+        while let Some(mut turn) = self.writes.pop(&mut worker) {
+            while let Some(next) = self.take_turn(turn) {
+                // Go on unless other work is waiting. A round that waits for that work takes its commits too.
                 if !self.writes.is_empty() {
-                    self.writes.push(queued_log);
+                    self.writes.push(next);
                     break;
                 }
+                turn = next;
             }
+        }
+    }
+
+    /// Returns the turn that must follow this one, if any.
+    fn take_turn(self: &Arc<Self>, turn: Turn) -> Option<Turn> {
+        match turn {
+            Turn::Write(log) => match log.turn(self) {
+                Next::Idle => None,
+                Next::Write => Some(Turn::Write(log)),
+                Next::Round(commit) => self.rounds.add(commit).then_some(Turn::Round),
+            },
+            Turn::Round => {
+                self.rounds.run(self);
+                None
+            }
+            Turn::Flush(log) => log.commit_alone(self).then_some(Turn::Write(log)),
         }
     }
 
@@ -211,10 +252,12 @@ impl Pool {
             Chore::Close(queued_log) => {
                 let _ = queued_log.close(self);
             }
+            Chore::Checkpoint => self.write_ahead.checkpoint(),
             Chore::Look => {
                 self.room.refresh();
                 if !self.chores.is_stopped() {
                     self.plan(Instant::now() + LOOK_AGAIN, Chore::Look);
+                    self.write_ahead.tend(self, Instant::now());
                 }
             }
         }

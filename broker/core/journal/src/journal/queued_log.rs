@@ -14,11 +14,14 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use super::open::Claim;
 use super::pool::{Chore, Pool};
+use super::rounds::Commit;
 use super::{Completions, SyncMode, WriteFailure};
 use crate::limits;
 use crate::log::{
     AppendFailed, CompactFailed, CompactOptions, Compacted, Keep, Log, RollFailed, SyncFailed,
+    SyncJob,
 };
+use crate::write_ahead::{self, Entry, Unreadable, Unreplayed};
 
 /// A log with its inbox. A thread must hold `writer` to take from the inbox, so batches are written in queue order
 /// whichever thread writes them.
@@ -38,7 +41,7 @@ pub(super) struct QueuedLog {
 #[derive(Default)]
 struct Inbox {
     batches: VecDeque<Bytes>,
-    /// Whether the log is in the writers' queue, or being written.
+    /// Whether the log is in the writers' queue, is being written, or waits for a round.
     queued: bool,
     closed: bool,
 }
@@ -60,6 +63,15 @@ impl fmt::Debug for QueuedLog {
             .field("sync", &self.sync)
             .finish_non_exhaustive()
     }
+}
+
+/// What a log needs after its turn.
+pub(super) enum Next {
+    Idle,
+    /// Another turn, because more batches are queued.
+    Write,
+    /// A round, to make the batches of this turn durable.
+    Round(Commit),
 }
 
 /// Exclusive access to a log.
@@ -118,14 +130,42 @@ impl QueuedLog {
         WriterGuard(self.writer())
     }
 
-    /// Writes one group of queued batches, and returns whether more are queued.
-    pub(super) fn turn(self: &Arc<Self>, pool: &Arc<Pool>) -> bool {
+    /// Writes one group of queued batches.
+    pub(super) fn turn(self: &Arc<Self>, pool: &Arc<Pool>) -> Next {
         let mut writer = self.writer();
-        let group = self.take();
-        if !group.is_empty() {
-            self.write(&mut writer, group, pool);
+        let commit = self.write(&mut writer, self.take(), pool);
+        drop(writer);
+        match commit {
+            Some(commit) => Next::Round(commit),
+            None if self.has_more() => Next::Write,
+            None => Next::Idle,
+        }
+    }
+
+    /// Reports that a round has made everything below `end` durable. Returns whether more batches are queued.
+    pub(super) fn written_ahead(&self, end: Offset) -> bool {
+        let mut writer = self.writer();
+        // Closing a log syncs and reports its batches.
+        if !self.inbox().closed {
+            let result = writer.log.written_ahead(end);
+            writer.report_flush(&result);
         }
         drop(writer);
+        self.has_more()
+    }
+
+    /// Syncs the batches of a round that failed. Returns whether more batches are queued.
+    pub(super) fn commit_alone(&self, pool: &Arc<Pool>) -> bool {
+        let mut writer = self.writer();
+        if !self.inbox().closed {
+            pool.while_flushing(|| writer.commit());
+        }
+        drop(writer);
+        self.has_more()
+    }
+
+    /// Ends a turn. If it returns `true`, the caller must give the log another.
+    fn has_more(&self) -> bool {
         let mut inbox = self.inbox();
         inbox.queued = !inbox.batches.is_empty();
         inbox.queued
@@ -147,18 +187,26 @@ impl QueuedLog {
         inbox.batches.drain(..fitting).collect()
     }
 
-    fn write(self: &Arc<Self>, writer: &mut Writer, group: Vec<Bytes>, pool: &Arc<Pool>) {
+    /// Appends a group of batches. Returns a commit if they are left for a round to make durable.
+    fn write(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        group: Vec<Bytes>,
+        pool: &Arc<Pool>,
+    ) -> Option<Commit> {
         let mut group = writer.without_stale(group);
         if group.is_empty() {
-            return;
+            return None;
         }
         let space = pool.room().claim(writer.log.dir(), &group);
         if space.batches == 0 {
-            return writer.fail(WriteFailure::Full);
+            writer.fail(WriteFailure::Full);
+            return None;
         }
         let is_cut = space.batches < group.len();
         group.truncate(space.batches);
         let before = writer.log.end();
+        let position = writer.log.position();
         let result = match writer.append(&group) {
             Ok(()) if is_cut => Err(AppendFailed::Full),
             result => result,
@@ -176,13 +224,37 @@ impl QueuedLog {
         if end > before && !writer.log.is_poisoned() {
             writer.completions.written(end);
         }
-        if let Err(failed) = result {
-            writer.append_failed(&failed);
+        if let Err(failed) = &result {
+            writer.append_failed(failed);
         }
+        let mut commit = None;
         if self.sync == SyncMode::OnCommit && end > before {
-            pool.while_flushing(|| writer.commit());
+            let may_share = result.is_ok() && may_share_flush(&group, pool);
+            match writer.log.ticket() {
+                // An entry is of no use unless everything before it is durable.
+                Some(ticket) if may_share && writer.log.durable_end() == before => {
+                    let entry = Entry {
+                        ticket: ticket.number,
+                        position,
+                        batches: group,
+                    };
+                    commit = Some(Commit {
+                        log: Arc::clone(self),
+                        entry,
+                        end,
+                    });
+                }
+                _ => pool.while_flushing(|| {
+                    writer.commit();
+                    // A ticket costs flushes of its own, so a log takes one only at its second write.
+                    if may_share && self.rest_planned.load(Ordering::Acquire) {
+                        writer.take_ticket();
+                    }
+                }),
+            }
         }
         self.plan_chores(writer, pool);
+        commit
     }
 
     /// Schedules the background work that follows a write.
@@ -225,10 +297,23 @@ impl QueuedLog {
     fn flush_open(&self) -> Result<(), SyncFailed> {
         // Release the writer lock at once, because finishing the sync locks it again.
         let job = self.writer().log.begin_sync()?;
-        let Some(job) = job else { return Ok(()) };
+        job.map_or(Ok(()), |job| self.run_sync(&job))
+    }
+
+    /// Syncs the batches that are durable only in the write-ahead files, without blocking writes. If that fails, returns
+    /// the log for a replay.
+    pub(super) fn checkpoint(&self) -> Option<Unreplayed> {
+        let _open = self.stay_open()?;
+        let job = self.writer().log.begin_checkpoint();
+        job.and_then(|job| job.map_or(Ok(()), |job| self.run_sync(&job)))
+            .err()?;
+        self.writer().unreplayed()
+    }
+
+    fn run_sync(&self, job: &SyncJob) -> Result<(), SyncFailed> {
         let result = job.run();
         let mut writer = self.writer();
-        let result = writer.log.finish_sync(&job, result);
+        let result = writer.log.finish_sync(job, result);
         writer.report_flush(&result);
         result.map(drop)
     }
@@ -275,17 +360,17 @@ impl QueuedLog {
     pub(super) fn roll_open(&self) -> Result<(), RollFailed> {
         let (sync, seals) = {
             let mut writer = self.writer();
-            writer.log.begin_close_segment()?;
+            let closed = writer.log.begin_close_segment();
+            if writer.log.is_poisoned() {
+                writer.poisoned();
+            }
+            closed?;
             let sync = writer.log.begin_sync()?;
             let seals: Vec<_> = std::iter::from_fn(|| writer.log.begin_seal()).collect();
             (sync, seals)
         };
         if let Some(job) = sync {
-            let result = job.run();
-            let mut writer = self.writer();
-            let result = writer.log.finish_sync(&job, result);
-            writer.report_flush(&result);
-            result?;
+            self.run_sync(&job)?;
         }
         for job in seals {
             self.seal_open(&job);
@@ -361,6 +446,9 @@ impl QueuedLog {
         self.drain(&mut writer, pool);
         writer.log.take_back_chores();
         writer.rest();
+        if let Some(log) = writer.unreplayed() {
+            pool.write_ahead().replay([log].into(), Unreadable::Retry);
+        }
         writer.log.reader().shared().close_files();
         // This log no longer touches the directory, so it may now be reopened.
         drop(self.claim().take());
@@ -371,6 +459,7 @@ impl QueuedLog {
         }
     }
 
+    /// Writes all queued batches. The caller must sync them, because no round will.
     fn drain(self: &Arc<Self>, writer: &mut Writer, pool: &Arc<Pool>) {
         loop {
             let group = self.take();
@@ -479,6 +568,21 @@ impl Writer {
         }
     }
 
+    fn take_ticket(&mut self) {
+        let is_due = self.log.ticket().is_none() && !self.log.is_poisoned();
+        if is_due && self.log.take_ticket(write_ahead::random()).is_err() {
+            self.poisoned();
+        }
+    }
+
+    /// The log with its ticket, if it holds one.
+    fn unreplayed(&self) -> Option<Unreplayed> {
+        Some(Unreplayed {
+            ticket: self.log.ticket()?,
+            dir: self.log.dir().to_path_buf(),
+        })
+    }
+
     fn report_flush(&mut self, result: &Result<Offset, SyncFailed>) {
         match result {
             Ok(end) => self.completions.flushed(*end),
@@ -496,6 +600,14 @@ impl Writer {
             Err(_) => self.poisoned(),
         }
     }
+}
+
+/// Whether these batches should go through the write-ahead files. Those do not grow on a disk that is filling up.
+fn may_share_flush(group: &[Bytes], pool: &Pool) -> bool {
+    let bytes: u64 = group.iter().map(|batch| batch.len() as u64).sum();
+    bytes <= limits::WRITE_AHEAD_ENTRY_BYTES_MAX
+        && pool.write_ahead().is_ready()
+        && !pool.room().is_low()
 }
 
 fn base_of(batch: &Bytes) -> Option<Offset> {

@@ -236,8 +236,8 @@ impl Log {
         {
             let reach = oldest.reach();
             let mark = self.mark_at(oldest.base, reach);
-            if reach.next > self.shared.durable() {
-                self.shared.set_durable(reach.next);
+            if reach.next > self.shared.synced() {
+                self.shared.raise_synced(reach.next);
                 self.raise_mark(&mark);
             }
             let oldest = self.unsynced.remove(0);
@@ -279,6 +279,7 @@ impl Log {
     /// Puts an idle log to rest: syncs it, writes its seals and indexes, and releases its files and memory. The next
     /// append reopens the files.
     pub fn rest(&mut self) -> Result<(), SyncFailed> {
+        self.return_ticket()?;
         self.sync()?;
         if self.prepared.take().is_some() {
             let next = self.shared.dir.join(names::NEXT);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::manifest::{Manifest, Sparse};
-use super::{Damage, Kind, names};
+use super::{Damage, Kind, Tail, names};
 use crate::disk::{Disk, DiskError, Entry};
 use crate::durable;
 
@@ -43,6 +43,7 @@ pub(crate) struct Listing {
     pub(crate) manifest: Manifest,
     /// The error, if the manifest cannot be read.
     pub(crate) bad_manifest: Option<Damage>,
+    pub(crate) tail: Tail,
 }
 
 impl Listing {
@@ -78,6 +79,7 @@ impl Listing {
             exists: true,
             manifest,
             bad_manifest,
+            tail: Tail::of(&entries),
         })
     }
 }

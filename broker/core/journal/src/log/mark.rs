@@ -13,7 +13,7 @@
 use bytes::BufMut;
 use felix_model::codec::{Cursor, Encoding, Envelope, Field, layout};
 
-use crate::disk::Boot;
+use crate::disk::{Boot, Disk};
 
 const FILE: Envelope = Envelope::new(b"FXDM");
 const VERSION: u16 = 1;
@@ -60,6 +60,11 @@ impl Encoding<Option<Boot>> for FlaggedBoot {
 }
 
 impl Mark {
+    /// Whether the machine has not rebooted since the mark was written.
+    pub(crate) fn is_of_this_boot(&self, disk: &dyn Disk) -> bool {
+        self.boot.is_some() && self.boot == disk.boot()
+    }
+
     /// The file's bytes.
     pub(crate) fn encode(&self) -> [u8; MARK_BYTES] {
         FILE.encode_array(self)

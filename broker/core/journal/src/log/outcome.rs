@@ -79,6 +79,12 @@ pub enum DamageKind {
     /// The compaction manifest cannot be read.
     #[error("the compaction manifest is unreadable")]
     Manifest,
+    /// The write-ahead files could not restore the log's newest records.
+    #[error(
+        "acknowledged records from there on may be missing, because a write-ahead file was damaged when the power \
+         failed; restore a backup, or delete this file to go on without them"
+    )]
+    LostTail,
     /// A segment is missing from the log.
     #[error("no segment holds the offsets from {expected} to {found}")]
     MissingSegment {

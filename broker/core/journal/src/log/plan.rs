@@ -22,7 +22,7 @@ use super::mark::Mark;
 use super::scan::{Scan, Stop, valid_after};
 use super::seal::Seal;
 use super::segment::{Reach, Segment};
-use super::{Damage, DamageKind, Kind, OpenRefused, names};
+use super::{Damage, DamageKind, Kind, OpenRefused, Tail, names};
 use crate::disk::{Disk, DiskError, DiskFile, IoContext};
 use crate::durable;
 
@@ -39,6 +39,7 @@ pub(crate) struct Plan {
     pub(crate) leftovers: Vec<String>,
     /// The compaction manifest.
     pub(crate) manifest: Manifest,
+    pub(crate) tail: Tail,
 }
 
 impl Plan {
@@ -141,6 +142,7 @@ pub(crate) fn plan(disk: &dyn Disk, dir: &Path, verify_bytes: u64) -> Result<Pla
         cut,
         leftovers: listing.leftovers,
         manifest: listing.manifest,
+        tail: listing.tail,
     })
 }
 
@@ -404,8 +406,7 @@ impl Planner<'_> {
     /// rebooted since. Without a durable mark, or without a reboot, recovery assumes that no write was lost.
     fn power_was_lost_before(&self, segment: u64, position: u64) -> bool {
         let Some(mark) = self.mark else { return false };
-        let same_run = mark.boot.is_some() && mark.boot == self.disk.boot();
-        !same_run && (segment, position) >= (mark.segment, mark.bytes)
+        !mark.is_of_this_boot(self.disk) && (segment, position) >= (mark.segment, mark.bytes)
     }
 
     fn damaged(&self, segment: u64, position: u64, offset: u64, kind: DamageKind) -> OpenRefused {

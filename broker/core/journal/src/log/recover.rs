@@ -24,6 +24,8 @@ pub(super) fn open(
 ) -> Result<(Log, Recovered), OpenRefused> {
     let disk = files.disk().as_ref();
     let mut plan = plan::plan(disk, dir, options.verify_bytes)?;
+    plan.tail.check_replayed(dir)?;
+    plan.tail.check_readable(disk, dir)?;
     if plan.segments.is_empty() {
         create(disk, dir)?;
         plan.mark = Some(blank(disk));
@@ -102,6 +104,7 @@ pub(crate) fn open_existing(
     options: LogOptions,
 ) -> Result<Option<crate::reader::LogReader>, OpenRefused> {
     let plan = plan::plan(files.disk().as_ref(), dir, options.verify_bytes)?;
+    plan.tail.check_readable(files.disk().as_ref(), dir)?;
     if plan.segments.is_empty() {
         return Ok(None);
     }
@@ -246,6 +249,7 @@ fn assemble(
         entries_changed: 0,
         entries_synced: 0,
         mark_file: None,
+        ticket: None,
     })
 }
 

@@ -140,14 +140,15 @@ impl Log {
 
     fn cut_at(&mut self, target: &Arc<Segment>, place: CutPoint) -> Result<(), DiskError> {
         let disk = Arc::clone(self.shared.files.disk());
+        // The removal of a ticket may not be durable yet. If the ticket came back, so would the removed batches.
+        durable::sync_later(disk.as_ref(), &self.shared.dir)?;
         AppendTimes::open(disk.as_ref(), &self.shared.dir)?.truncate(place.reach.next)?;
         self.dated_to = 0;
         // Lower the durable mark first, so that it never claims that removed bytes are synced.
         self.last_generation = place.generation.unwrap_or(self.last_generation);
         let mark = self.mark_at(target.base, place.reach);
         self.lower_mark(&mark)?;
-        self.shared.set_durable(place.reach.next);
-        self.shared.set_end(place.reach.next);
+        self.shared.cut_to(place.reach.next);
         let later = {
             let mut segments = self.shared.segments_mut();
             let keep = segments.partition_point(|segment| segment.base <= target.base);

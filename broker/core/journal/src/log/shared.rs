@@ -29,6 +29,8 @@ pub(crate) struct SharedLog {
     end: AtomicU64,
     /// First offset not known to be durable. Invariant: durable <= end.
     durable: AtomicU64,
+    /// First offset not known to be durable without the write-ahead files. Invariant: synced <= durable.
+    synced: AtomicU64,
     /// Set when a disk failure leaves the log in an unknown state. Readers then stop at `durable`.
     poisoned: AtomicBool,
     /// Removed segments whose files still exist, oldest first. The files are always deleted in this order, so that a
@@ -71,6 +73,7 @@ impl SharedLog {
             segments: RwLock::new(segments),
             end: AtomicU64::new(end),
             durable: AtomicU64::new(end),
+            synced: AtomicU64::new(end),
             poisoned: AtomicBool::new(false),
             forgotten: Mutex::default(),
             syncing: Mutex::default(),
@@ -183,8 +186,24 @@ impl SharedLog {
         self.durable.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_durable(&self, durable: u64) {
-        self.durable.store(durable, Ordering::Release);
+    pub(crate) fn raise_durable(&self, durable: u64) {
+        self.durable.fetch_max(durable, Ordering::AcqRel);
+    }
+
+    pub(crate) fn synced(&self) -> u64 {
+        self.synced.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn raise_synced(&self, synced: u64) {
+        self.raise_durable(synced);
+        self.synced.fetch_max(synced, Ordering::AcqRel);
+    }
+
+    /// Lowers the end of a log that is wholly synced.
+    pub(crate) fn cut_to(&self, end: u64) {
+        self.synced.store(end, Ordering::Release);
+        self.durable.store(end, Ordering::Release);
+        self.set_end(end);
     }
 
     pub(crate) fn poison(&self) {

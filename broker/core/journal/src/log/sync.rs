@@ -38,7 +38,7 @@ impl SyncJob {
                 durable::sync_later(self.shared.files.disk().as_ref(), &self.shared.dir)?;
             }
             // A sync that began later may have finished first. Do not overwrite the higher position that it recorded.
-            if self.mark.next >= self.shared.durable() {
+            if self.mark.next >= self.shared.synced() {
                 self.write_mark();
             }
             Ok(())
@@ -98,12 +98,21 @@ impl Log {
     /// # Errors
     /// After an earlier failure; see [`SyncFailed::Poisoned`].
     pub fn begin_sync(&mut self) -> Result<Option<SyncJob>, SyncFailed> {
+        self.begin_sync_from(self.shared.durable())
+    }
+
+    /// Like [`Self::begin_sync`], but also syncs the batches that are durable only in the write-ahead files.
+    pub(crate) fn begin_checkpoint(&mut self) -> Result<Option<SyncJob>, SyncFailed> {
+        self.begin_sync_from(self.shared.synced())
+    }
+
+    fn begin_sync_from(&mut self, from: u64) -> Result<Option<SyncJob>, SyncFailed> {
         if self.shared.is_poisoned() {
             return Err(SyncFailed::Poisoned);
         }
         let end = self.shared.end();
         let entries = (self.entries_changed != self.entries_synced).then_some(self.entries_changed);
-        if self.shared.durable() == end && entries.is_none() {
+        if from == end && entries.is_none() {
             return Ok(None);
         }
         let mut files = Vec::with_capacity(self.unsynced.len() + 1);
@@ -135,8 +144,7 @@ impl Log {
         if self.shared.is_poisoned() {
             return Err(SyncFailed::Poisoned);
         }
-        self.shared
-            .set_durable(self.shared.durable().max(job.mark.next));
+        self.shared.raise_synced(job.mark.next);
         self.entries_synced = self.entries_synced.max(job.entries.unwrap_or(0));
         // Decide by offset which finished segments are now durable. A segment may have been rolled while the job ran,
         // and the job covers that segment only if nothing was appended to it meanwhile.

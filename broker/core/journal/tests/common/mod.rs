@@ -10,6 +10,7 @@
     reason = "each test file uses a part of this, and a test may panic"
 )]
 
+pub mod events;
 pub mod keyed;
 
 use std::path::{Path, PathBuf};

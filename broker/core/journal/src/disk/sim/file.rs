@@ -84,6 +84,7 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let (mut inner, fault) = self.enter(CallKind::Sync)?;
         match fault {
+            None if inner.ignores_sync(&self.path) => {}
             None => inner.node_mut(self.id)?.sync(),
             Some(Fault::Crash) => {
                 if inner.random.coin() {
