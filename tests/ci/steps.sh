@@ -58,6 +58,7 @@ step long-sim-history   long  first    60 cc cargo run "${optimised[@]}" -p feli
 step long-sim-moves     long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- moves --seeds 400
 step long-sim-transactions long first 120 cc cargo run "${optimised[@]}" -p felix-sim -- transactions --seeds 10000
 step long-sim-queues    long  first    60 cc env FELIX_QUEUE_SEEDS=10000 cargo test "${optimised[@]}" -p felix-engine --test engine queue_simulation
+step long-write-ahead   long  first   120 cc env FELIX_WRITE_AHEAD_SEEDS=10000 cargo test "${optimised[@]}" -p felix-journal --test journal write_ahead
 step long-model         long  first    60 'cc spin' tests/sim/model/run --long
 step long-instructions  long  first    60 'cc programs valgrind' with_pinned_rust tests/bench/counts --broker
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000

@@ -23,6 +23,12 @@ def damage(cluster, broker, stream, record):
     flip(segment, segment.read_bytes().index(record.encode()))
 
 
+def kill_all(cluster):
+    cluster.kill(*cluster.brokers)
+    for broker in cluster.brokers.values():
+        broker.remove_write_ahead()
+
+
 def assert_served_and_repaired(cluster, stream):
     follower = cluster.others(cluster.leader(stream))[0]
 
@@ -63,7 +69,7 @@ def test_copies_that_are_damaged_in_different_records_repair_each_other(cluster,
         fill(cluster, stream)
     leader = cluster.leader("two")
     if not is_running:
-        cluster.kill(*cluster.brokers)
+        kill_all(cluster)
     for name, record in zip([leader, cluster.others(leader)[0]], RECORDS[1:], strict=False):
         damage(cluster, name, "two", record)
     for name, record in zip(cluster.brokers, RECORDS[3:], strict=True):
@@ -78,7 +84,7 @@ def test_copies_that_are_damaged_in_different_records_repair_each_other(cluster,
 def test_two_damaged_copies_wait_for_the_one_that_has_the_record(start):
     cluster = start(3, failure_timeout=USUAL)
     fill(cluster, "payments")
-    cluster.kill(*cluster.brokers)
+    kill_all(cluster)
     for name in ("dev", "dev-2"):
         damage(cluster, name, "payments", RECORDS[2])
         cluster.start(name)

@@ -223,6 +223,7 @@ class Sweep:
         members = cluster.run("broker", "ls", "-o", "name"), (cluster.brokers[VICTIM].data / OWN_FILES[2]).read_bytes()
         if not is_running:
             cluster.kill(VICTIM)
+            cluster.brokers[VICTIM].remove_write_ahead()
         places = [self.choose(shard, *flipped[1:]) for shard, flipped in zip(self.shards, self.flips, strict=True)]
         for name in OWN_FILES:
             file = cluster.brokers[VICTIM].data / (name if name.endswith("promises") else name + suffix)

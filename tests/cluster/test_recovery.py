@@ -54,6 +54,7 @@ class Stream:
     def stopped(self, broker: str) -> Iterator[Path]:
         """Kills a broker, gives its data directory, and starts it again."""
         with self.cluster.fault("kill", broker):
+            self.cluster.brokers[broker].remove_write_ahead()
             yield self.cluster.brokers[broker].data
 
     def survives_without_its_leaders_disk(self, injection: str) -> None:

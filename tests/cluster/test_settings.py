@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import urllib.request
@@ -35,7 +36,7 @@ def test_the_fsync_mode_of_a_broker_is_a_floor_for_a_stream_that_asks_for_less(s
         servers.run("pub", "lax", value)
     tracer.terminate()
     tracer.wait()
-    assert calls.read_text().count(".log>") >= 3
+    assert len(re.findall(r"(\.log|write-ahead\.\d)>", calls.read_text())) >= 3
 
 
 def test_a_full_publish_queue_is_counted_by_tenant_and_action(servers: ControlPlane) -> None:

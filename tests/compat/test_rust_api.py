@@ -28,6 +28,7 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "
 CHANGED = (
     "TransactionFailed::OutOfBounds",
     "ParticipantAnswer has exactly",
+    "ParticipantControl has exactly",
     "ParticipantSchedule has exactly",
     "TransactionCommit has exactly",
     "Group::ack_with_receipt",

@@ -38,6 +38,11 @@ class Broker:
     def metric(self, name):
         return metric(self.admin_url, name)
 
+    def remove_write_ahead(self):
+        """Keeps a killed broker from mending its newest records by itself."""
+        for file in self.data.glob("write-ahead.?"):
+            file.unlink()
+
     def segments(self, stream):
         """The segment files of a stream's first shard."""
         return sorted(self.data.glob(f"streams/*/*/{stream}@*/0/data/[0-9]*.log"))

@@ -121,9 +121,9 @@ def pause(process):
 
 
 @contextlib.contextmanager
-def slow_flushes(process, delay_ms, log):
-    """Delays each of the process's flushes to disk. strace writes to `log`."""
-    command = f"strace -f -o {os.devnull} -e fsync,fdatasync -e inject=fsync,fdatasync:delay_enter={delay_ms}ms"
+def slow_flushes(process, delay_ms, log, calls=os.devnull):
+    """Delays each of the process's flushes to disk. strace writes its messages to `log`, and the flushes to `calls`."""
+    command = f"strace -f -o {calls} -e fsync,fdatasync -e inject=fsync,fdatasync:delay_enter={delay_ms}ms"
     with open(log, "w") as errors:
         tracer = subprocess.Popen([*command.split(), "-p", str(process.pid)], stderr=errors)
     try:

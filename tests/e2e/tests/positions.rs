@@ -322,8 +322,11 @@ async fn signals(watch: &mut Watched, count: usize) -> Vec<String> {
     signals
 }
 
-/// Cuts off a log's tail, as a power cut does.
+/// Cuts off a log's tail, as a power cut does on a disk that ignores flushes.
 fn keep_tenths(home: &Home, log: &str, tenths: u64) {
+    for file in ["write-ahead.0", "write-ahead.1"] {
+        std::fs::write(home.data().join("broker").join(file), "").unwrap();
+    }
     let segment = home.segments(log).unwrap().pop().unwrap();
     let file = std::fs::File::options().write(true).open(segment).unwrap();
     file.set_len(file.metadata().unwrap().len() * tenths / 10 + 1)

@@ -36,6 +36,7 @@ fn transactions_keep_every_rule_in_a_sample_of_seeds() {
         "offsets from two connections",
         "power cuts",
         "rejected commits",
+        "repeated transactions in one request",
         "requests into a cut",
         "requests to a frozen leader",
         "rollbacks",
@@ -65,6 +66,7 @@ fn every_broken_coordinator_is_caught_by_its_rule() {
         (Twin::InitKeepsEpoch, Check::Atomic),
         (Twin::TimeoutKeepsEpoch, Check::Atomic),
         (Twin::ServesOldEpochs, Check::Atomic),
+        (Twin::ForgetsOneRequest, Check::Answers),
     ]);
 }
 
@@ -91,6 +93,7 @@ fn every_broken_participant_is_caught_by_its_rule() {
 fn every_missing_defence_against_late_requests_is_caught_by_its_rule() {
     assert_caught(&[
         (Twin::IgnoresEndStamp, Check::Atomic),
+        (Twin::IgnoresOneRequestStamp, Check::Atomic),
         (Twin::IgnoresAddStamp, Check::Offsets),
         (Twin::TrustsMissingStamp, Check::Atomic),
         (Twin::IgnoresTags, Check::Offsets),

@@ -152,6 +152,7 @@ mod tests {
             started: TimeMs(7),
             outcome: it.2.0,
             is_aborted_by_init: it.2 == (Some(Outcome::Abort), true),
+            is_one_request: it.2 == (None, true),
             participants: it.3,
         }));
         let producers = (producer(), option::of(producer()));

@@ -119,6 +119,12 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Any I/O error. Some of the bytes may have been written.
     fn write_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()>;
 
+    /// Like [`DiskFile::write_at`], for bytes that were written before. It keeps the file's modification time, which
+    /// dates its records, and shows whether the file was restored from a copy.
+    fn write_again(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
+        self.write_at(buffers, position)
+    }
+
     /// Makes the file's bytes and length durable.
     ///
     /// # Errors

@@ -32,6 +32,7 @@ mod ballast;
 mod follow;
 mod metered;
 mod open;
+mod pace;
 mod pool;
 mod queue;
 mod queued_log;
@@ -298,6 +299,23 @@ impl Drop for Owner {
     }
 }
 
+/// See [`LogHandle::together`].
+pub struct Together(Option<Arc<Owner>>);
+
+impl fmt::Debug for Together {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Together").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Together {
+    fn drop(&mut self) {
+        if let Some(owner) = self.0.take().filter(|it| it.queued_log.has_more()) {
+            owner.pool.queue(Turn::Write(Arc::clone(&owner.queued_log)));
+        }
+    }
+}
+
 impl LogHandle {
     /// Queues a batch that ends at `end` (exclusive). It never blocks, so the caller must limit how much it queues. The
     /// log's [`Completions`] receive the outcome.
@@ -309,6 +327,14 @@ impl LogHandle {
             let turn = Turn::Write(Arc::clone(&self.owner.queued_log));
             self.owner.pool.queue(turn);
         }
+    }
+
+    /// Holds back the batches that are queued until the result is dropped, so that they share one write and one flush.
+    /// If the log is already being written, they may still be parted.
+    #[must_use]
+    pub fn together(&self) -> Together {
+        let is_held = self.owner.queued_log.take_turn();
+        Together(is_held.then(|| Arc::clone(&self.owner)))
     }
 
     /// The mode that the log was opened with.

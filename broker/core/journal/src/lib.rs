@@ -33,7 +33,7 @@ pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};
 pub use inspect::{Inspection, Verdict, inspect};
 pub use journal::{
     Calls, Completions, DiskActivity, DiskSpace, Journal, JournalOptions, LogHandle, SyncMode,
-    WriteFailure, disk_with_ballast,
+    Together, WriteFailure, disk_with_ballast,
 };
 pub use log::{
     AppendFailed, BatchFate, CompactFailed, CompactJob, CompactOptions, Compacted, Damage,

@@ -257,7 +257,11 @@ impl Task {
             {
                 writer.timed_out.store(true, Ordering::Release);
             }
+            let mut together = None;
             for effect in effects {
+                if !matches!(effect, Effect::Write(..)) {
+                    together = None;
+                }
                 match effect {
                     Effect::Save(promise) => self.save(promise).await?,
                     Effect::Disk(op) => {
@@ -266,6 +270,7 @@ impl Task {
                     }
                     Effect::Write(batch, end) => {
                         if let Some(log) = &self.store.log {
+                            together.get_or_insert_with(|| log.together());
                             log.write(batch, end);
                         }
                     }

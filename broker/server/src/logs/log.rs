@@ -297,6 +297,11 @@ impl Log {
         }
     }
 
+    /// Lets the writes until the result is dropped share one flush. A replica's task does that by itself.
+    pub(crate) fn together(&self) -> Option<felix_journal::Together> {
+        self.leader.is_none().then(|| self.handle.together())
+    }
+
     /// Waits until every earlier write is committed and on this disk. Returns the offset below which all records are
     /// both committed and on disk. Blocking.
     pub(crate) fn flush(&self) -> Result<Offset, SyncFailed> {

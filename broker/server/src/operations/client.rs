@@ -23,6 +23,7 @@ use crate::limits::{
 };
 use crate::logs::cache::CacheHandle;
 use crate::logs::stream::{StreamHandle, StreamSpec};
+use crate::operations::transactions::abandoned::OpenTransactions;
 
 /// The client that sends requests on one QUIC stream, authenticated by one token.
 pub(crate) struct Client {
@@ -32,6 +33,8 @@ pub(crate) struct Client {
     pub(crate) used: Arc<TenantUse>,
     pub(crate) router: Arc<Router>,
     pub(crate) polls: Arc<Polls>,
+    /// Shared by all streams of the connection.
+    pub(crate) transactions: Arc<OpenTransactions>,
     pub(crate) allowed: Mutex<Allowed>,
     /// The digest of the principal that its numbered writes carry.
     pub(crate) series_owner: OnceLock<u64>,
@@ -62,6 +65,7 @@ impl Client {
         principal: Arc<Principal>,
         used: Arc<TenantUse>,
         router: Router,
+        transactions: Arc<OpenTransactions>,
     ) -> Arc<Self> {
         Arc::new(Self {
             shared: Arc::clone(shared),
@@ -69,6 +73,7 @@ impl Client {
             used,
             router: Arc::new(router),
             polls: Arc::default(),
+            transactions,
             allowed: Mutex::default(),
             series_owner: OnceLock::new(),
         })
@@ -82,6 +87,7 @@ impl Client {
             used: Arc::clone(&self.used),
             router: Arc::clone(&self.router),
             polls: Arc::clone(&self.polls),
+            transactions: Arc::clone(&self.transactions),
             allowed: Mutex::default(),
             series_owner: OnceLock::new(),
         })

@@ -25,6 +25,7 @@ use crate::limits::{
 };
 use crate::operations::quotas::{Exceeded, OpenReader, Present, TenantUse, User};
 use crate::operations::shared::BrokerContext;
+use crate::operations::transactions::abandoned::OpenTransactions;
 
 /// How a client is connected.
 pub(crate) enum Transport {
@@ -56,6 +57,7 @@ pub(crate) struct ClientConnection {
     pub(crate) unknown: Arc<Semaphore>,
     subscriptions: AtomicUsize,
     identities: Mutex<Identities>,
+    pub(super) transactions: Arc<OpenTransactions>,
 }
 
 /// The logins and principals of a connection.
@@ -103,6 +105,7 @@ impl ClientConnection {
             unknown: Arc::new(Semaphore::new(STREAMS_READ_BEFORE_LOGIN)),
             subscriptions: AtomicUsize::new(0),
             identities: Mutex::default(),
+            transactions: Arc::default(),
         })
     }
 

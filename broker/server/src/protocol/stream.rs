@@ -63,7 +63,13 @@ impl StreamState {
         let router = Router::new(tunnels, matches!(connection.transport, Transport::Tunnel));
         Self {
             connection: Arc::clone(connection),
-            client: Client::new(&connection.shared, login.holder().principal, used, router),
+            client: Client::new(
+                &connection.shared,
+                login.holder().principal,
+                used,
+                router,
+                Arc::clone(&connection.transactions),
+            ),
             login,
             // Forces a check of the login before the first frame is handled.
             seen: u64::MAX,

@@ -1,40 +1,38 @@
-//! Commits a transaction in three round trips: one `Add`, the appends of all shards at once, and one `Commit`.
+//! Commits a transaction in one request. One with too many records for that takes three round trips: one `Add`, the
+//! appends of all shards at once, and one `Commit`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_model::transaction::{ProducerEpoch, Stamp, set_transactional};
-use felix_model::{BatchOptions, ProducerId, ProducerStamp};
+use felix_model::ProducerId;
+use felix_model::transaction::{ProducerEpoch, Stamp, WRITES_BYTES_MAX};
 use felix_wire::error::Code;
-use felix_wire::extension::requests::JobWrite;
-use felix_wire::publish::Names;
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Transactions;
 use super::ids::{Pool, Session};
-use super::outcome::{Next, Pending, stamp_of};
-use super::writes::{Publish, Scheduled, Writes, within_limit};
-use crate::calls::{Repeat, Width, ask_width};
-use crate::client::Inner;
+use super::outcome::{Next, Pending, is_overloaded, stamp_of};
+use super::plan::{Plan, ShardRecords, encode};
+use super::writes::Writes;
+use crate::calls::Repeat;
 use crate::error::{CallFailed, Retry, TransactionFailed};
-use crate::keyed::{checked_headers, oversized, unsendable};
+use crate::keyed::unsendable;
 use crate::limits::METADATA_TTL;
-use crate::publish::batch_with;
 use crate::raw::transactions::{
-    CacheWrite, ClaimsOf, ScheduleWrite, TransactionAdd, TransactionAnswer, TransactionAppend,
-    TransactionCommit, TransactionDescribe, TransactionError, TransactionInit,
+    StreamWrite, TransactionAdd, TransactionAnswer, TransactionAppend, TransactionCommit,
+    TransactionDescribe, TransactionError, TransactionInit,
 };
 use crate::raw::{Coordinated, List, Raw, RawError, ShardsOf};
-use crate::record::Record;
 
 /// The pause before a call to the coordinator is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// A commit that has only been refused is not sent again this close to its deadline.
+const LAST_ATTEMPT_BEFORE: Duration = Duration::from_millis(250);
 
 /// How long to wait for the abort after a failed commit. If the abort fails too, the transaction is aborted later, by
 /// the next commit with the same id or by its timeout.
@@ -43,29 +41,6 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The coordinator answers a commit once every shard has its outcome, or after it has waited a second for them. So if a
 /// commit took less than this, its id is free for the next one.
 const SURELY_FINISHED_WITHIN: Duration = Duration::from_millis(900);
-
-/// A shard's records are split into batches of about this size, far below the limit of a frame.
-const BATCH_BYTES: usize = 1024 * 1024;
-
-/// The cached shard count of each stream, and when that entry expires.
-#[derive(Debug, Default)]
-pub(crate) struct Widths(Mutex<HashMap<Names, (Width, Instant)>>);
-
-/// The records of a transaction that go to one shard.
-struct ShardRecords {
-    stream: Names,
-    shard: u32,
-    records: Vec<Record>,
-}
-
-/// A transaction's writes, ready to be sent.
-struct Plan {
-    shards: Vec<ShardRecords>,
-    caches: List<CacheWrite>,
-    claims: List<ClaimsOf>,
-    schedules: List<ScheduleWrite>,
-    jobs: Option<List<JobWrite>>,
-}
 
 /// One commit under one transactional id.
 struct Commit<'a> {
@@ -79,7 +54,12 @@ struct Commit<'a> {
     throttled: Arc<AtomicBool>,
     /// The refusal of a quota that the transaction is waiting for, which is the cause if its time runs out.
     over_quota: Option<CallFailed>,
+    /// When the commit was last sent.
+    sent_at: Option<Instant>,
 }
+
+/// The encoded batches of each shard.
+type Batches<'a> = Vec<(&'a ShardRecords, Vec<Bytes>)>;
 
 /// Takes a commit's outcome before its id is cleaned up, for a caller that cannot wait for that.
 type EarlyOutcome = oneshot::Sender<Result<(), TransactionFailed>>;
@@ -112,13 +92,7 @@ async fn commit_with_id(
     let inner = &options.client.inner;
     let pool = inner.transactional_ids.pool(&options.id);
     let prepare = async {
-        let plan = Plan {
-            caches: writes.caches()?,
-            claims: writes.claims()?,
-            jobs: writes.jobs.encode()?,
-            schedules: Box::pin(route_schedules(inner, writes.schedules)).await?,
-            shards: route(inner, writes.records).await?,
-        };
+        let plan = Plan::of(inner, writes).await?;
         Ok::<_, TransactionFailed>((plan, pool.take().await?))
     };
     let prepared = timeout_at(deadline, prepare).await;
@@ -131,126 +105,22 @@ async fn commit_with_id(
         deadline,
         throttled: Arc::default(),
         over_quota: None,
+        sent_at: None,
     };
     let outcome = Box::pin(commit.run(plan, early)).await;
     pool.give_back(session);
     outcome
 }
 
-/// Groups records by their stream and shard.
-async fn route(
-    inner: &Inner,
-    records: Vec<Publish>,
-) -> Result<Vec<ShardRecords>, TransactionFailed> {
-    let mut shards = HashMap::<_, Vec<Record>>::new();
-    let mut widths = HashMap::new();
-    for Publish {
-        stream,
-        shard,
-        record,
-    } in records
-    {
-        let shard = match shard {
-            Some(shard) => shard,
-            None => {
-                // Use one shard count for the whole transaction. Otherwise, if the stream gained shards meanwhile,
-                // records with the same key could go to different shards.
-                let width = match widths.get(&stream) {
-                    Some(&width) => width,
-                    None => Box::pin(width(inner, &stream)).await?,
-                };
-                widths.insert(stream.clone(), width);
-                // If the stream does not exist, use an impossible shard number. The coordinator then refuses it, with
-                // an error that suggests similar stream names.
-                width.map_or(u32::MAX, |it| it.choose_shard(record.key.as_deref()))
-            }
-        };
-        shards.entry((stream, shard)).or_default().push(record);
-    }
-    Ok(shards
-        .into_iter()
-        .map(|((stream, shard), records)| ShardRecords {
-            stream,
-            shard,
-            records,
-        })
-        .collect())
-}
-
-async fn route_schedules(
-    inner: &Inner,
-    schedules: Vec<Scheduled>,
-) -> Result<List<ScheduleWrite>, TransactionFailed> {
-    let mut writes = Vec::new();
-    for scheduled in schedules {
-        let shard = shard_of_scheduled(inner, &scheduled).await?;
-        let Publish { stream, record, .. } = scheduled.publish;
-        writes.push(ScheduleWrite {
-            namespace: stream.namespace().into(),
-            stream: stream.stream().into(),
-            shard,
-            id: scheduled.id.into(),
-            due_ms: scheduled.due_ms,
-            headers: checked_headers(&record)?,
-            key: record.key,
-            value: record.payload,
-        });
-    }
-    let writes = List::build(writes).map_err(oversized("scheduled records"))?;
-    within_limit(writes, "scheduled records")
-}
-
-/// The shard that the broker would choose outside a transaction, because only that shard knows the id.
-async fn shard_of_scheduled(
-    inner: &Inner,
-    scheduled: &Scheduled,
-) -> Result<u32, TransactionFailed> {
-    let Scheduled { publish, id, .. } = scheduled;
-    // If the stream does not exist, the coordinator says so.
-    let Some(width) = width(inner, &publish.stream).await? else {
-        return Ok(0);
-    };
-    let by_id = width.spread_keyless.then_some(id.as_bytes());
-    Ok(width.choose_shard(publish.record.key.as_deref().or(by_id)))
-}
-
-/// Returns the stream's shard count and routing, or `None` if the stream does not exist.
-async fn width(inner: &Inner, stream: &Names) -> Result<Option<Width>, TransactionFailed> {
-    let known = inner.widths.0.lock().get(stream).copied();
-    if let Some((width, _)) = known.filter(|(_, until)| *until > Instant::now()) {
-        return Ok(Some(width));
-    }
-    let width = match ask_width(&inner.brokers, stream).await {
-        Err(failed) if failed.code() == Code::NotFound.name() => return Ok(None),
-        width => width.map_err(TransactionFailed::before_commit)?,
-    };
-    let mut widths = inner.widths.0.lock();
-    let now = Instant::now();
-    widths.retain(|_, (_, until)| *until > now);
-    widths.insert(stream.clone(), (width, now + METADATA_TTL));
-    Ok(Some(width))
-}
-
 impl Commit<'_> {
     async fn run(mut self, plan: Plan, early: EarlyOutcome) -> Result<(), TransactionFailed> {
-        let written = timeout_at(self.deadline, self.write(&plan)).await;
-        let began = Instant::now();
-        let is_written = matches!(written, Ok(Ok(_)));
-        let outcome = match written {
-            Ok(Ok((producer, number))) if began < self.deadline => {
-                self.end(plan, producer, number).await
-            }
-            Ok(Err(failed)) => Err(failed),
-            _ if self.throttled.load(Ordering::Relaxed) => Err(too_large_for_quota()),
-            // As a conflict, it costs a worker's job no attempt.
-            _ => Err(self.over_quota.take().map_or_else(too_late, |refused| {
-                TransactionFailed::Conflict(refused.to_string())
-            })),
-        };
+        let outcome = self.attempt(&plan).await;
         // The caller may have stopped waiting.
         drop(early.send(outcome.clone().map_err(fenced_as_aborted)));
-        let is_decided = is_written && self.session.timeout_ms.is_some();
-        let is_slow = began.elapsed() >= SURELY_FINISHED_WITHIN;
+        let is_decided = self.session.timeout_ms.is_some();
+        let is_slow = self
+            .sent_at
+            .is_some_and(|it| it.elapsed() >= SURELY_FINISHED_WITHIN);
         if is_decided && is_slow && self.session.is_random && !self.is_finished().await {
             // A shard is down, and the id's next transaction would wait for it. This retires the id.
             self.session.timeout_ms = None;
@@ -266,6 +136,54 @@ impl Commit<'_> {
             true => outcome,
             false => outcome.map_err(fenced_as_aborted),
         }
+    }
+
+    async fn attempt(&mut self, plan: &Plan) -> Result<(), TransactionFailed> {
+        let begun = timeout_at(self.deadline, self.begin(plan)).await;
+        let (producer, batches) = begun.map_err(|_| self.late())??;
+        if let Some((stamp, streams)) = self.session.stamp.zip(self.one_request(&batches)) {
+            let pending = Pending::one_request(stamp);
+            if let Some(outcome) = self.end(plan, producer, pending, Some(streams)).await {
+                return outcome;
+            }
+            self.session.in_steps_until = Some(Instant::now() + METADATA_TTL);
+        }
+        let written = timeout_at(self.deadline, self.write(plan, producer, batches)).await;
+        let number = written.map_err(|_| self.late())??;
+        let outcome = self.end(plan, producer, Pending::new(number), None).await;
+        outcome.unwrap_or_else(|| Err(self.late()))
+    }
+
+    /// The error of a transaction whose time ran out, and that has certainly not committed.
+    fn late(&mut self) -> TransactionFailed {
+        if self.throttled.load(Ordering::Relaxed) {
+            return too_large_for_quota();
+        }
+        // As a conflict, it costs a worker's job no attempt.
+        self.over_quota.take().map_or_else(too_late, |refused| {
+            TransactionFailed::Conflict(refused.to_string())
+        })
+    }
+
+    /// The records as one request carries them. `None` if they are too many, or the broker needs several requests.
+    fn one_request(&self, batches: &Batches<'_>) -> Option<List<StreamWrite>> {
+        let bytes: usize = batches.iter().flat_map(|it| &it.1).map(Bytes::len).sum();
+        if bytes > WRITES_BYTES_MAX || self.session.in_steps_until > Some(Instant::now()) {
+            return None;
+        }
+        let writes = batches.iter().map(|(routed, batches)| {
+            let [batch] = batches.as_slice() else {
+                return None;
+            };
+            Some(StreamWrite {
+                namespace: routed.stream.namespace().into(),
+                stream: routed.stream.stream().into(),
+                shard: routed.shard,
+                batch: batch.clone(),
+            })
+        });
+        let writes = List::build(writes.collect::<Option<Vec<_>>>()?).ok()?;
+        (writes.bytes_len() <= WRITES_BYTES_MAX).then_some(writes)
     }
 
     /// Starts a new epoch, and records in the pool whether the id can be used. Workers stop if it cannot.
@@ -308,8 +226,11 @@ impl Commit<'_> {
         }
     }
 
-    /// Opens the transaction and appends its records. Returns the producer and the transaction's number.
-    async fn write(&mut self, plan: &Plan) -> Result<(ProducerEpoch, Stamp), TransactionFailed> {
+    /// Makes the id ready for a transaction, and encodes the records for its producer.
+    async fn begin<'p>(
+        &mut self,
+        plan: &'p Plan,
+    ) -> Result<(ProducerEpoch, Batches<'p>), TransactionFailed> {
         // Wait out any quota delay before opening the transaction, because an open transaction blocks the readers of its
         // streams.
         if let Some(until) = self.session.throttled_until {
@@ -329,6 +250,16 @@ impl Commit<'_> {
             let sequence = self.session.sequences.entry(key).or_default();
             batches.push((routed, encode(&routed.records, producer, sequence)?));
         }
+        Ok((producer, batches))
+    }
+
+    /// Opens the transaction and appends its records. Returns the transaction's number.
+    async fn write(
+        &mut self,
+        plan: &Plan,
+        producer: ProducerEpoch,
+        batches: Batches<'_>,
+    ) -> Result<Stamp, TransactionFailed> {
         let deadline = Instant::now() + Duration::from_millis(self.timeout_ms.into());
         let number = self.add(plan, producer).await?;
         let mut appends = JoinSet::new();
@@ -362,7 +293,7 @@ impl Commit<'_> {
             }
             appended.map_err(TransactionFailed::before_commit)?;
         }
-        Ok((producer, number))
+        Ok(number)
     }
 
     async fn add(
@@ -394,7 +325,6 @@ impl Commit<'_> {
             let answer = match self.raw.ask_coordinator(add.clone(), Repeat::Never).await {
                 Ok(answer) if answer.error != TransactionError::Busy.number() => answer,
                 first => {
-                    let is_overloaded = |it: &CallFailed| it.code() == Code::Overloaded.name();
                     self.over_quota = first.err().filter(is_overloaded);
                     ask(&self.raw, add).await?
                 }
@@ -419,62 +349,68 @@ impl Commit<'_> {
         }
     }
 
-    /// Sends the commit until its outcome is known, or the time is up.
+    /// Sends the commit until its outcome is known, or the time is up. With `streams`, it is the whole transaction.
+    /// Returns `None` if the broker cannot take that.
     async fn end(
         &mut self,
-        plan: Plan,
+        plan: &Plan,
         producer: ProducerEpoch,
-        number: Stamp,
-    ) -> Result<(), TransactionFailed> {
+        mut pending: Pending,
+        streams: Option<List<StreamWrite>>,
+    ) -> Option<Result<(), TransactionFailed>> {
         let deadline = self.deadline;
-        let mut pending = Pending::new(number);
         let mut why = "the coordinator did not answer in time".to_owned();
         while Instant::now() < deadline {
-            let answer = self.send_commit(&plan, producer, pending.stamp);
+            let commit = TransactionCommit {
+                id: self.session.id.clone(),
+                producer: producer.id.0,
+                epoch: producer.epoch,
+                stamp: Some(pending.stamp.into()),
+                caches: plan.caches.clone(),
+                claims: plan.claims.clone(),
+                schedules: plan.schedules.clone(),
+                jobs: plan.jobs.clone(),
+                streams: streams.clone().filter(|_| !pending.is_opened),
+            };
+            self.sent_at.get_or_insert_with(Instant::now);
+            // Send it once, because `Pending` must see the result of every attempt.
+            let answer = self.raw.ask_coordinator(commit, Repeat::Never);
             let Ok(answer) = timeout_at(deadline, answer).await else {
-                break;
+                return Some(Err(TransactionFailed::OutcomeUnknown(why)));
             };
             if let Ok(answer) = &answer {
                 self.session.note_throttle(answer);
             }
+            self.over_quota = answer
+                .as_ref()
+                .err()
+                .filter(|it| is_overloaded(it))
+                .cloned();
             match pending.next(answer) {
                 Next::Repeat(cause) => why = cause,
+                Next::InSteps => return None,
                 Next::Decided(outcome, stamp) => {
                     self.session.stamp = stamp;
                     self.session.timeout_ms = Some(self.timeout_ms);
-                    return outcome;
+                    return Some(outcome);
                 }
-                Next::Failed(failed) => return Err(failed),
+                Next::Failed(failed) => return Some(Err(failed)),
                 Next::Unknown(cause) => {
-                    if let Ok(Some(outcome)) = timeout_at(deadline, self.look_up(producer)).await {
-                        return outcome;
-                    }
-                    return Err(TransactionFailed::OutcomeUnknown(cause));
+                    let found = timeout_at(deadline, self.look_up(producer)).await;
+                    let unknown = Err(TransactionFailed::OutcomeUnknown(cause));
+                    return Some(found.ok().flatten().unwrap_or(unknown));
                 }
+            }
+            // An attempt that the deadline cuts short would leave the outcome unknown.
+            if !pending.is_in_doubt && Instant::now() + LAST_ATTEMPT_BEFORE > deadline {
+                break;
             }
             sleep(PAUSE).await;
         }
-        Err(TransactionFailed::OutcomeUnknown(why))
-    }
-
-    /// Sends the commit once, because [`Pending`] must see the result of every attempt.
-    async fn send_commit(
-        &self,
-        plan: &Plan,
-        producer: ProducerEpoch,
-        stamp: Stamp,
-    ) -> Result<TransactionAnswer, CallFailed> {
-        let commit = TransactionCommit {
-            id: self.session.id.clone(),
-            producer: producer.id.0,
-            epoch: producer.epoch,
-            stamp: Some(stamp.into()),
-            caches: plan.caches.clone(),
-            claims: plan.claims.clone(),
-            schedules: plan.schedules.clone(),
-            jobs: plan.jobs.clone(),
-        };
-        self.raw.ask_coordinator(commit, Repeat::Never).await
+        Some(Err(match pending.is_in_doubt {
+            true => TransactionFailed::OutcomeUnknown(why),
+            false => self.late(),
+        }))
     }
 
     /// Whether every shard is known to have the outcome of the id's last transaction.
@@ -514,40 +450,6 @@ where
         }
         sleep(PAUSE).await;
     }
-}
-
-/// Encodes a shard's records as transactional batches, and advances its sequence.
-fn encode(
-    mut records: &[Record],
-    producer: ProducerEpoch,
-    sequence: &mut i32,
-) -> Result<Vec<Bytes>, CallFailed> {
-    let mut batches = Vec::new();
-    while !records.is_empty() {
-        let mut bytes = 0;
-        let fitting = records.iter().take_while(|record| {
-            bytes += record.bytes();
-            bytes <= BATCH_BYTES
-        });
-        let (first, rest) = records.split_at(fitting.count().max(1));
-        let options = BatchOptions {
-            producer: Some(ProducerStamp {
-                id: producer.id,
-                epoch: producer.epoch,
-                base_sequence: *sequence,
-            }),
-            ..BatchOptions::default()
-        };
-        let mut batch = batch_with(options, first)
-            .map_err(|failed| crate::Refused::by_client(failed.code(), failed.to_string()))?;
-        set_transactional(&mut batch, true);
-        batches.push(batch.freeze());
-        // Sequences wrap to 0, as in Kafka.
-        let count = i32::try_from(first.len()).map_err(unsendable)?;
-        *sequence = sequence.wrapping_add(count) & i32::MAX;
-        records = rest;
-    }
-    Ok(batches)
 }
 
 /// Unless another client took the id, its producer is fenced because the transaction timed out or an operator aborted it.

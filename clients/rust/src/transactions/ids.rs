@@ -69,6 +69,8 @@ pub(super) struct Session {
     pub(super) sequences: HashMap<(Names, u32), i32>,
     /// When the quotas allow the next transaction.
     pub(super) throttled_until: Option<Instant>,
+    /// Until when commits take several requests, because the coordinator refused one in a single request.
+    pub(super) in_steps_until: Option<Instant>,
 }
 
 impl Session {
@@ -151,6 +153,7 @@ impl Pool {
             stamp: None,
             sequences: HashMap::new(),
             throttled_until: None,
+            in_steps_until: None,
         };
         Ok((session, permit))
     }

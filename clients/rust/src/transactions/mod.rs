@@ -1,13 +1,14 @@
 //! Transactions: publishes, cache writes and acknowledgements that take effect together, or not at all.
 //!
 //! A transaction collects its writes in memory (`writes`), so it blocks no readers until its commit begins. The commit
-//! takes a transactional id (`ids`), talks to the coordinator and the shards (`commit`), and finds the result
+//! routes them (`plan`), takes a transactional id (`ids`), talks to the coordinator (`commit`), and finds the result
 //! (`outcome`). An error counts only if the reads behind it still hold (`validation`).
 
 mod commit;
 mod ids;
 mod once;
 mod outcome;
+mod plan;
 mod transaction;
 mod validation;
 mod worker;
@@ -20,8 +21,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-pub(crate) use self::commit::Widths;
 pub(crate) use self::ids::Ids;
+pub(crate) use self::plan::Widths;
 pub use self::transaction::Transaction;
 use crate::calls::millis_u32;
 use crate::client::Client;

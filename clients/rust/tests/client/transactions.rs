@@ -4,8 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use felix_client::raw::transactions::{
-    CacheWrite, Stamp, TransactionAdd, TransactionAnswer, TransactionAppend, TransactionCommit,
-    TransactionError, TransactionGot, TransactionInit, TransactionListed, TransactionListing,
+    CacheWrite, NOT_FINALIZED, Stamp, TransactionAdd, TransactionAnswer, TransactionAppend,
+    TransactionCommit, TransactionError, TransactionGot, TransactionInit, TransactionListed,
+    TransactionListing,
 };
 use felix_client::raw::{List, RawAppended};
 use felix_client::{Client, Condition, TransactionFailed, Transactions};
@@ -51,8 +52,15 @@ impl Coordinator {
         init
     }
 
+    /// Refuses a transaction in one request first, as a cluster does that is not finalized.
     async fn add(&mut self, error: Option<TransactionError>, at: u64) -> TransactionAdd {
-        let (id, Ask::TransactionAdd(add)) = self.0.call().await else {
+        let mut call = self.0.call().await;
+        if matches!(&call.1, Ask::TransactionCommit(commit) if commit.streams.is_some()) {
+            let refusal = Failure::new(Code::InvalidRequest, "no").with_reason(NOT_FINALIZED);
+            self.0.refuse(call.0, refusal).await;
+            call = self.0.call().await;
+        }
+        let (id, Ask::TransactionAdd(add)) = call else {
             panic!("not an add")
         };
         self.0
@@ -150,6 +158,57 @@ async fn count(transactions: Transactions) -> (Option<String>, u32) {
 
 fn failed(code: &str, runs: u32) -> (Option<String>, u32) {
     (Some(code.to_owned()), runs)
+}
+
+#[tokio::test]
+async fn a_commit_is_one_request_with_its_records() {
+    let work = async |client: Client| {
+        for _ in 0..2 {
+            let txn = client.transactions().begin();
+            txn.publish_to("orders", 3, "a").unwrap();
+            txn.add("totals", "k", 1).unwrap();
+            txn.commit().await.unwrap();
+        }
+    };
+    against(work, async |broker| {
+        broker.init(None, 0).await;
+        for (before, after, sequence) in [(1, 11, 0), (11, 21, 1)] {
+            let commit = broker.end(None, after).await;
+            assert_eq!((commit.stamp, commit.caches.len()), (stamp(before), 1));
+            let write = commit.streams.unwrap().iter().next().unwrap();
+            assert_eq!((write.stream.as_str(), write.shard), ("orders", 3));
+            assert_eq!(verify(&write.batch).unwrap().base_sequence, sequence);
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn one_request_is_repeated_until_it_is_known_to_have_arrived_and_then_only_asked_about() {
+    let work = async |client: Client| count(client.transactions()).await;
+    let outcome = against(work, async |broker| {
+        broker.init(None, 0).await;
+        broker.refuse(Code::LeadershipLost).await;
+        broker.end(Some(TransactionError::Busy), 10).await;
+        let repeat = broker.end(Some(TransactionError::StaleStamp), 11).await;
+        assert_eq!((repeat.stamp, repeat.streams.is_some()), (stamp(1), true));
+        let question = broker.end(None, 11).await;
+        assert_eq!((question.stamp, question.streams), (stamp(11), None));
+    });
+    assert_eq!(outcome.await, (None, 1));
+}
+
+#[tokio::test]
+async fn one_request_that_never_arrived_does_not_take_another_transaction_for_its_own() {
+    let work = async |client: Client| count(client.transactions().attempts(1)).await;
+    let outcome = against(work, async |broker| {
+        broker.init(None, 0).await;
+        broker.refuse(Code::Overloaded).await;
+        broker.end(Some(TransactionError::Busy), 1).await;
+        broker.end(Some(TransactionError::StaleStamp), 11).await;
+        broker.init(None, 1).await;
+    });
+    assert_eq!(outcome.await, failed("transaction_aborted", 1));
 }
 
 #[tokio::test]
@@ -405,7 +464,6 @@ async fn after_one_redirect_calls_go_straight_to_the_coordinator() {
         let pipe = there.welcome_with(&serving_calls()).await;
         let mut coordinator = Coordinator(there.line().await);
         coordinator.init(None, 0).await;
-        coordinator.add(None, 10).await;
         coordinator.end(None, 11).await;
         (line, there, pipe, coordinator)
     };

@@ -142,7 +142,7 @@ impl World {
             .iter()
             .zip(self.committed_records(&applied))
         {
-            let (mut all, Writes { intent, claim }) = (attempt.records.clone(), attempt.writes);
+            let (mut all, Writes { intent, claim, .. }) = (attempt.records.clone(), attempt.writes);
             all.retain(|(log, _)| self.logs[*log].is_intact());
             all.extend(intent.map(|_| (CACHE, 0)));
             all.sort_unstable();

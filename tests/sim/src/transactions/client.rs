@@ -10,8 +10,10 @@ use felix_model::{ProducerId, TimeMs};
 
 use super::check::{Attempt, Check};
 use super::coordinator::participant;
+use super::twin::Twin;
 use super::world::{
-    CACHE, COORDINATORS, Caller, GROUPS, Intent, JOBS, LOGS, Reply, Request, STREAMS, World, Writes,
+    Batch, CACHE, COORDINATORS, Caller, GROUPS, Intent, JOBS, LOGS, Reply, Request, STREAMS, World,
+    Writes,
 };
 
 /// How long a client waits for a reply. It is longer than a coordinator makes a call wait.
@@ -36,6 +38,7 @@ enum Op {
     Write(usize, Range<u64>),
     Offsets(u64),
     End(Outcome),
+    OneRequest,
     /// Reads the counter that the transaction has added to.
     Sum,
     Stall(u64),
@@ -144,6 +147,15 @@ impl Client {
     }
 
     fn answered(&mut self, world: &mut World, answer: CoordinatorReply) {
+        if let Some(op @ Op::OneRequest) = self.script.front_mut() {
+            match answer.result {
+                // A repeat must have the first attempt's stamp.
+                Err(Refused::Busy | Refused::NotCoordinator) => return self.retry(world),
+                Err(Refused::StaleStamp) => world.count("repeated transactions in one request"),
+                _ => {}
+            }
+            *op = Op::End(Outcome::Commit);
+        }
         self.stamp = answer.stamp.or(self.stamp);
         let is_commit = self.script.front() == Some(&Op::End(Outcome::Commit));
         let attempt = world.checker.attempts.get(self.attempt);
@@ -223,7 +235,7 @@ impl Client {
             _ if !gives_up => {}
             (Some(Op::Write(..)), Dialect::Native) | (Some(Op::Offsets(_)), _) => self.run([abort]),
             (Some(Op::Write(..) | Op::Add(_)), _) => self.run([abort, Op::Init, Op::FetchOffset]),
-            (Some(Op::End(_)), _) => self.run([Op::Init, Op::FetchOffset]),
+            (Some(Op::End(_) | Op::OneRequest), _) => self.run([Op::Init, Op::FetchOffset]),
             _ => {}
         }
     }
@@ -280,11 +292,22 @@ impl Client {
                 if outcome == Outcome::Commit {
                     let attempt = &mut world.checker.attempts[self.attempt];
                     (attempt.has_asked_to_commit, writes) = (true, attempt.writes);
+                    writes.batches = Default::default();
                 }
                 Call::End {
                     producer: self.producer?,
                     stamp,
                     outcome,
+                    prepared: writes.logs().map(participant).collect(),
+                }
+            }
+            Op::OneRequest => {
+                let attempt = &mut world.checker.attempts[self.attempt];
+                (attempt.has_asked_to_commit, writes) = (true, attempt.writes);
+                Call::OneRequest {
+                    producer: self.producer?,
+                    stamp,
+                    outcome: Outcome::Commit,
                     prepared: writes.logs().map(participant).collect(),
                 }
             }
@@ -328,7 +351,12 @@ impl Client {
             id: self.id,
             ..Attempt::default()
         };
-        if self.dialect == Dialect::Native && world.random.percent(70) {
+        let is_native = self.dialect == Dialect::Native;
+        // Only its record shows a new coordinator that a transaction on streams alone came in one request.
+        let needs_streams_alone = world.is(Twin::ForgetsOneRequest);
+        let is_one_request = is_native && (needs_streams_alone || world.random.percent(50));
+        let has_streams_alone = is_one_request && (needs_streams_alone || world.random.percent(30));
+        if is_native && !has_streams_alone && world.random.percent(70) {
             self.script.push_back(Op::Claim);
         }
         let mut logs = vec![STREAMS.start];
@@ -336,13 +364,17 @@ impl Client {
             let log = STREAMS.start + world.random.index(STREAMS.len());
             logs.extend(Some(log).filter(|it| !world.logs[*it].is_deleted));
         }
-        if world.random.percent(60) {
+        if !is_one_request && world.random.percent(60) {
             logs.push(GROUPS);
         }
         let first = world.random.index(logs.len());
         logs.rotate_left(first);
         let mut added = BTreeSet::new();
         for log in logs {
+            if is_one_request {
+                self.add_batch(&mut attempt, log, world.random.pick([1, 1, 2]));
+                continue;
+            }
             self.script
                 .extend(added.insert(log).then_some(Op::Add(log)));
             let count = world.random.pick([1, 1, 2]);
@@ -359,7 +391,7 @@ impl Client {
                 self.script.push_back(Op::Stall(world.random.below(1_500)));
             }
         }
-        if self.dialect == Dialect::Native && world.random.percent(70) {
+        if is_native && !has_streams_alone && world.random.percent(70) {
             attempt.writes.intent = Some(Intent {
                 attempt: self.attempt,
                 meets_condition: !world.fails(15),
@@ -369,7 +401,25 @@ impl Client {
             true => Outcome::Abort,
             false => Outcome::Commit,
         };
-        self.script.push_back(Op::End(outcome));
+        self.script.push_back(match is_one_request {
+            true => Op::OneRequest,
+            false => Op::End(outcome),
+        });
         world.checker.attempts.push(attempt);
+    }
+
+    /// Gives a transaction in one request its batch for a stream. The sequence moves on whether or not it arrives.
+    fn add_batch(&mut self, attempt: &mut Attempt, log: usize, count: u64) {
+        if attempt.writes.batches[log].is_none() {
+            let first = attempt.records.len() as u64;
+            (attempt.records).extend((first..first + count).map(|it| (log, it)));
+            attempt.writes.batches[log] = Some(Batch {
+                attempt: self.attempt,
+                sequence: self.sequences[log],
+                first,
+                count,
+            });
+            self.sequences[log] += count as i32;
+        }
     }
 }

@@ -26,7 +26,10 @@ impl Leader {
     pub(super) fn open_coordinator(&mut self, world: &mut World) {
         let entries = world.logs[self.id.log].entries.iter();
         let newest: BTreeMap<_, _> = entries.filter_map(decode).collect();
-        let records = newest.into_iter().filter_map(|(id, it)| Some((id, it?)));
+        let records = newest
+            .into_iter()
+            .filter_map(|(id, it)| Some((id, twin::recall(world, it?))));
+        let records: Vec<_> = records.collect();
         let committed = Stamp {
             generation: self.id.generation,
             end: self.core.shard().committed(),

@@ -9,13 +9,13 @@ use felix_engine::coordinator::{
 use felix_engine::membership::{ClassicOptions, MemberIdentity};
 use felix_engine::transactions::Writer;
 use felix_engine::{AppendRefused, Appended, Draft};
-use felix_model::transaction::Control;
+use felix_model::transaction::{self, Control};
 use felix_model::{ProducerId, ProducerStamp, Records, TimeMs};
 
 use super::leader::{Leader, Then};
 use super::log::{Entry, Log, Role, batch};
 use super::twin::{self, Handling, Twin};
-use super::world::{Caller, IDS, Reply, Request, Step, World};
+use super::world::{Batch, Caller, IDS, Reply, Request, Step, World};
 
 /// Transactions commit an offset in both partitions. Plain commits change only the second.
 pub(super) const PARTITIONS: [Partition; 2] = [
@@ -109,7 +109,10 @@ impl Groups {
 impl Leader {
     pub(super) fn participate(&mut self, world: &mut World, request: Request, caller: Caller) {
         match request {
-            Request::Control(control, _) => self.control(world, control, caller),
+            Request::Control(control, writes) => match writes.batches[self.id.log] {
+                Some(batch) => self.prepare(world, control, batch, caller),
+                None => self.control(world, control, caller),
+            },
             Request::Write {
                 mut writer,
                 sequence,
@@ -139,6 +142,26 @@ impl Leader {
                 world.reply(caller, Reply::Unknown);
             }
         }
+    }
+
+    /// Appends a `Begin` and its records. The records fail if the `Begin` does, so only they are answered.
+    fn prepare(&mut self, world: &mut World, begin: Control, batch: Batch, caller: Caller) {
+        let transaction::Step::Begin { id, .. } = begin.step else {
+            return world.reply(caller, Reply::Unknown);
+        };
+        self.control(world, begin, Caller::None);
+        let write = Request::Write {
+            writer: Writer {
+                producer: begin.producer,
+                id,
+                number: Some(begin.number),
+            },
+            sequence: batch.sequence,
+            attempt: batch.attempt,
+            records: batch.first..batch.first + batch.count,
+            may_be_late: true,
+        };
+        self.participate(world, write, caller);
     }
 
     fn control(&mut self, world: &mut World, mut control: Control, caller: Caller) {

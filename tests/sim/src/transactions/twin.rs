@@ -48,6 +48,10 @@ pub enum Twin {
     SkipsFlush,
     /// `End` needs no current stamp.
     IgnoresEndStamp,
+    /// A transaction in one request needs no current stamp.
+    IgnoresOneRequestStamp,
+    /// A new coordinator takes an interrupted transaction in one request for one whose records are all written.
+    ForgetsOneRequest,
     /// AddOffsetsToTxn needs no current stamp.
     IgnoresAddStamp,
     /// A call without a stamp counts as current.
@@ -112,6 +116,14 @@ pub(super) fn withholds(world: &World, message: &Message) -> bool {
     world.is(Twin::InitLeavesOpen) && successor().is_some_and(|it| it.1 == Cause::Init)
 }
 
+/// A stored record as a new coordinator sees it.
+pub(super) fn recall(world: &World, mut record: Record) -> Record {
+    if let Some(transaction) = &mut record.transaction {
+        transaction.is_one_request &= !world.is(Twin::ForgetsOneRequest);
+    }
+    record
+}
+
 /// The epoch that a producer passes for.
 pub(super) fn alias(world: &World, producer: ProducerEpoch) -> ProducerEpoch {
     let twin = |cause| match cause {
@@ -132,6 +144,9 @@ pub(super) fn change_call(world: &World, call: &mut Call, record: Option<&Record
         Call::End {
             producer, stamp, ..
         } => (producer, Some(stamp), Twin::IgnoresEndStamp),
+        Call::OneRequest {
+            producer, stamp, ..
+        } => (producer, Some(stamp), Twin::IgnoresOneRequestStamp),
         Call::Init { .. } | Call::Abort => return,
     };
     *producer = match world.is(Twin::ServesOldEpochs) {

@@ -100,7 +100,10 @@ impl Request {
     fn producer(&self) -> Option<ProducerId> {
         match self {
             Self::Call {
-                call: Call::Add { producer, .. } | Call::End { producer, .. },
+                call:
+                    Call::Add { producer, .. }
+                    | Call::End { producer, .. }
+                    | Call::OneRequest { producer, .. },
                 ..
             } => Some(producer.id),
             Self::Control(control, _) => Some(control.producer.id),
@@ -120,13 +123,26 @@ pub(super) struct Writes {
     pub(super) intent: Option<Intent>,
     /// The job that it acknowledges.
     pub(super) claim: Option<Item>,
+    /// For a transaction in one request, its batch for each log.
+    pub(super) batches: [Option<Batch>; LOGS],
+}
+
+/// The records that a transaction in one request appends to one stream.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Batch {
+    pub(super) attempt: usize,
+    pub(super) sequence: i32,
+    /// The number of its first record in the attempt.
+    pub(super) first: u64,
+    pub(super) count: u64,
 }
 
 impl Writes {
     /// The logs that they change.
     pub(super) fn logs(self) -> impl Iterator<Item = usize> {
         let logs = [self.intent.map(|_| CACHE), self.claim.map(|_| JOBS)];
-        logs.into_iter().flatten()
+        let streams = STREAMS.filter(move |log| self.batches[*log].is_some());
+        logs.into_iter().flatten().chain(streams)
     }
 }
 

@@ -10,11 +10,14 @@ mod error;
 mod fetch;
 mod listings;
 
+/// The reason with which a transaction in one request is refused until the cluster is finalized.
+pub const NOT_FINALIZED: &str = "not_finalized";
+
 pub use self::calls::{
     CacheWrite, ClaimsOf, ParticipantAnswer, ParticipantControl, ParticipantSchedule,
-    ScheduleWrite, Stamp, TransactionAbort, TransactionAdd, TransactionAnswer, TransactionAppend,
-    TransactionCommit, TransactionEnd, TransactionExpire, TransactionGet, TransactionGot,
-    TransactionInit, TransactionKnown, TransactionOffsets,
+    ScheduleWrite, Stamp, StreamWrite, TransactionAbort, TransactionAdd, TransactionAnswer,
+    TransactionAppend, TransactionCommit, TransactionEnd, TransactionExpire, TransactionGet,
+    TransactionGot, TransactionInit, TransactionKnown, TransactionOffsets,
 };
 pub use self::error::TransactionError;
 pub use self::fetch::{Aborted, KafkaFetch, KafkaFetched, KafkaListOffsets};

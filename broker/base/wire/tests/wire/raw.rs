@@ -28,6 +28,9 @@ fn written() -> Vec<(String, Bytes)> {
     for ask in transaction_samples::asks_with_jobs(&Parts::most()) {
         frames.push((format!("{}, with jobs", words(ask.kind())), call(ask)));
     }
+    for ask in transaction_samples::asks_with_records(&Parts::most()) {
+        frames.push((format!("{}, with records", words(ask.kind())), call(ask)));
+    }
     frames
 }
 

@@ -10,10 +10,10 @@ use felix_wire::extension::requests::{
 use felix_wire::extension::transactions::{
     Aborted, CacheWrite, ClaimsOf, KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer,
     ParticipantControl, ParticipantListing, ParticipantSchedule, ProducerListing, ScheduleWrite,
-    ShardAbort, ShardProducers, ShardProducersListed, Stamp, TransactionAbort, TransactionAdd,
-    TransactionAnswer, TransactionAppend, TransactionCommit, TransactionDescribe, TransactionEnd,
-    TransactionExpire, TransactionGet, TransactionGot, TransactionInit, TransactionKnown,
-    TransactionList, TransactionListed, TransactionListing, TransactionOffsets,
+    ShardAbort, ShardProducers, ShardProducersListed, Stamp, StreamWrite, TransactionAbort,
+    TransactionAdd, TransactionAnswer, TransactionAppend, TransactionCommit, TransactionDescribe,
+    TransactionEnd, TransactionExpire, TransactionGet, TransactionGot, TransactionInit,
+    TransactionKnown, TransactionList, TransactionListed, TransactionListing, TransactionOffsets,
 };
 
 use crate::queue_samples::job_writes;
@@ -187,6 +187,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             claims: claims.clone(),
             schedules: List::build(p.maybe(schedule_write(p))).unwrap(),
             jobs: None,
+            streams: None,
         }
         .into(),
         ParticipantControl {
@@ -196,6 +197,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             batch: p.value(),
             caches,
             claims: claims.clone(),
+            records: None,
         }
         .into(),
         TransactionKnown {
@@ -361,6 +363,27 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
         Reply::QueueHolds(with_found),
         Reply::GroupShare(of_participant),
     ]
+}
+
+/// The calls that can carry records, with some.
+pub(crate) fn asks_with_records(p: &Parts) -> Vec<Ask> {
+    let write = StreamWrite {
+        namespace: p.text(),
+        stream: p.text(),
+        shard: p.narrow,
+        batch: p.value(),
+    };
+    let with_records = |mut ask| {
+        if let Ask::TransactionCommit(commit) = &mut ask {
+            commit.streams = Some(List::build([write.clone()]).unwrap());
+        } else if let Ask::ParticipantControl(control) = &mut ask {
+            control.records = Some(p.value());
+        } else {
+            return None;
+        }
+        Some(ask)
+    };
+    asks(p).into_iter().filter_map(with_records).collect()
 }
 
 /// The calls that can carry jobs, with some.

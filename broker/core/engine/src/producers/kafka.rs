@@ -194,6 +194,15 @@ impl KafkaProducers {
         }
     }
 
+    /// Whether the producer has a batch at or above offset `since`.
+    pub(crate) fn has_written(&self, producer: ProducerId, since: Offset) -> bool {
+        let newest = self
+            .producers
+            .get(&producer)
+            .and_then(|it| it.recent.back());
+        newest.is_some_and(|it| it.base >= since)
+    }
+
     /// Forgets the batches at or beyond `from`, whose write failed.
     pub(crate) fn roll_back(&mut self, from: Offset) {
         let touched: Vec<ProducerId> = self

@@ -208,7 +208,19 @@ impl ProducerTable {
     pub(crate) fn judge_write(&self, writer: &Writer, produced: Option<KafkaProduced>) -> Verdict {
         match (self.transactions.admitted().admit(writer), produced) {
             (Err(refused), _) => Verdict::Refuse(refused),
-            (Ok(begun), Some(produced)) => self.kafka.judge(produced, begun.offset),
+            (Ok(begun), Some(produced)) => match self.kafka.judge(produced, begun.offset) {
+                // The sender cannot know which batches of an aborted transaction arrived. If it names its transaction,
+                // no batch of another can be taken for this one's first.
+                Verdict::Refuse(AppendRefused::KafkaSequence { .. })
+                    if writer.number.is_some()
+                        && !self.kafka.has_written(produced.producer, begun.offset) =>
+                {
+                    Verdict::Append
+                }
+                verdict @ (Verdict::Append | Verdict::Duplicate { .. } | Verdict::Refuse(_)) => {
+                    verdict
+                }
+            },
             (Ok(_), None) => Verdict::Append,
         }
     }

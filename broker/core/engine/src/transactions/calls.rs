@@ -57,6 +57,18 @@ pub enum Call {
         /// aborts.
         prepared: BTreeSet<Participant>,
     },
+    /// Opens a transaction and decides it. To learn the outcome after a lost answer, send the same call again, and then
+    /// `End` with the stamp that it is refused with.
+    OneRequest {
+        /// The sender.
+        producer: ProducerEpoch,
+        /// The stamp (see [`Record::stamp`]) that the transactional id must have.
+        stamp: Stamp,
+        /// The outcome that the sender wants. An abort writes only its decision, which fences copies of the call.
+        outcome: Outcome,
+        /// All participants. Their writes are sent in the request.
+        prepared: BTreeSet<Participant>,
+    },
     /// Aborts the open transaction and fences its producer, as a timeout does.
     Abort,
 }
@@ -133,8 +145,7 @@ pub struct Message {
     pub participant: Participant,
     /// The record.
     pub control: Control,
-    /// For a `Begin` to a [prepared](super::ParticipantKind::is_prepared) participant, the call that carries the
-    /// participant's writes.
+    /// For a `Begin` to a participant whose writes are sent with the commit, the call that carries them.
     pub writes_of: Option<Ticket>,
     /// How many earlier attempts failed. The driver uses this count to back off before it reports another failure.
     pub failures: u32,

@@ -184,6 +184,7 @@ impl Entry {
         let Message {
             participant,
             control,
+            writes_of,
             ..
         } = message;
         let is_marker = matches!(control.step, Step::Marker(_));
@@ -202,14 +203,14 @@ impl Entry {
                     self.paused_until = cx.now.plus(BACKGROUND_PAUSE_MS);
                 }
             }
-            Delivery::Gone if participant.kind.is_prepared() => self.reject(Rejection {
+            Delivery::Gone if writes_of.is_some() => self.reject(Rejection {
                 kind: match participant.kind == ParticipantKind::Groups {
                     true => RejectionKind::ClaimLost,
                     false => RejectionKind::ConditionFailed,
                 },
                 message: format!("`{}` was deleted or recreated", participant.name),
             }),
-            Delivery::Rejected(rejection) if !is_marker && participant.kind.is_prepared() => {
+            Delivery::Rejected(rejection) if writes_of.is_some() => {
                 self.reject(rejection);
             }
             Delivery::Committed | Delivery::Gone => {
@@ -267,12 +268,14 @@ impl Entry {
         own.into_iter().chain(queued).min()
     }
 
-    /// Whether the open transaction has prepared participants. Only a commit adds those, so if no call is active, that
-    /// commit was interrupted and will never be completed.
+    /// Whether the open transaction has writes that were sent with its commit. If no call is active, that commit was
+    /// interrupted and will never be completed.
     fn is_abandoned(&self) -> bool {
         // Checking the last participant is enough, because the prepared kinds sort last.
-        let last = self.transaction().and_then(|it| it.participants.last());
-        last.is_some_and(|last| last.kind.is_prepared())
+        self.transaction().is_some_and(|it| {
+            let last = it.participants.last();
+            it.is_one_request || last.is_some_and(|last| last.kind.is_prepared())
+        })
     }
 
     fn must_abort(&self, now: TimeMs) -> bool {
@@ -309,7 +312,12 @@ impl Entry {
         };
         // A new transaction replaces the list of participants, so the call waits until every participant has its
         // marker.
-        let waits = matches!(next.call, Call::Init { .. } | Call::Add { .. });
+        let waits = match next.call {
+            Call::Init { .. } | Call::Add { .. } => true,
+            // With another stamp, the call only asks what became of its first attempt.
+            Call::OneRequest { stamp, .. } => self.record().is_some_and(|it| it.stamp == stamp),
+            Call::End { .. } | Call::Abort => false,
+        };
         if waits && matches!(self.state(), State::Decided(_)) {
             return false;
         }
@@ -412,7 +420,8 @@ impl Entry {
             }
         };
         let mut writes_of = None;
-        if transaction.outcome.is_none() && participant.kind.is_prepared() {
+        let is_prepared = transaction.is_one_request || participant.kind.is_prepared();
+        if transaction.outcome.is_none() && is_prepared {
             let Some(active) = self.active.as_ref().filter(|it| it.goal == Goal::Prepare) else {
                 return;
             };

@@ -1,7 +1,8 @@
 //! Changes several shards atomically.
 //!
 //! A [`Coordinator`] keeps the transactional ids of one shard of `_transactions`. It records each participant, sends it
-//! `Begin`, records the outcome, and sends every participant a marker. Clients write to the participants directly.
+//! `Begin`, records the outcome, and sends every participant a marker. The writes travel with the
+//! commit, unless a client sends them to the streams directly.
 //!
 //! A participant keeps a [`TransactionTable`]. Its [`Gate`] decides which batches may enter the log, and its
 //! [`Visibility`] decides which of them readers see. `docs/internals/transactions.md` has the protocol.

@@ -67,6 +67,17 @@ pub(super) fn plan(record: Option<&Record>, call: Call, now: TimeMs) -> Result<P
             prepared,
             now,
         ),
+        Call::OneRequest {
+            producer,
+            stamp,
+            outcome,
+            prepared,
+        } => one_request(
+            check(record, producer, Some(stamp))?,
+            outcome,
+            prepared,
+            now,
+        ),
         Call::Abort => {
             let record = record.ok_or(Refused::UnknownProducer)?;
             match record.state() {
@@ -138,6 +149,7 @@ fn init(
         transaction: open.map(|open| Transaction {
             outcome: Some(Outcome::Abort),
             is_aborted_by_init: true,
+            is_one_request: false,
             ..open.clone()
         }),
     }))
@@ -169,6 +181,7 @@ fn added(
         started: now,
         outcome: None,
         is_aborted_by_init: false,
+        is_one_request: false,
         participants: BTreeSet::new(),
     });
     let all = &mut transaction.participants;
@@ -182,6 +195,30 @@ fn added(
         transaction: Some(transaction),
         ..*record
     }))
+}
+
+fn one_request(
+    record: &Record,
+    outcome: Outcome,
+    prepared: BTreeSet<Participant>,
+    now: TimeMs,
+) -> Result<Plan, Refused> {
+    if record.state() == State::Open {
+        return Err(Refused::Busy);
+    }
+    if outcome == Outcome::Abort {
+        let opened = added(record, &BTreeSet::new(), now)?;
+        return Ok(Plan::finish(opened.map(|it| decided(&it, outcome, now))));
+    }
+    let mut write = added(record, &prepared, now)?;
+    if let Some(transaction) = write.as_mut().and_then(|it| it.transaction.as_mut()) {
+        transaction.is_one_request = true;
+    }
+    Ok(Plan {
+        write,
+        goal: Goal::Prepare,
+        participants: prepared,
+    })
 }
 
 fn end(
@@ -216,6 +253,7 @@ pub(super) fn decided(record: &Record, outcome: Outcome, now: TimeMs) -> Record 
     record.updated = now;
     if let Some(transaction) = &mut record.transaction {
         transaction.outcome = Some(outcome);
+        transaction.is_one_request = false;
     }
     record
 }

@@ -5,8 +5,8 @@
 //! key:         tenant_len u16, tenant, id
 //! value:       version u8 (1) | producer | timeout_ms u32 | updated_ms u64 | stamp | flags u8 | the previous
 //!              producer if flag 1 | revision u64 if flag 2 | nothing, or a transaction
-//! transaction: number | producer | started_ms u64 | outcome u8 (0 abort, 1 commit, 2 none, 3 aborted by `Init`) |
-//!              participants to the end
+//! transaction: number | producer | started_ms u64 | outcome u8 (0 abort, 1 commit, 2 none, 3 aborted by `Init`,
+//!              4 none and in one request) | participants to the end
 //! participant: 255 u8 if it differs from the one before only in its shard, or else
 //!              kind u8, namespace_len u16, namespace, name_len u16, name, incarnation u64; then shard u32
 //! producer:    id u64 | epoch i16
@@ -28,6 +28,7 @@ const HAS_PREVIOUS: u8 = 1;
 const HAS_REVISION: u8 = 2;
 const SAME_NAMES: u8 = 255;
 const ABORTED_BY_INIT: u8 = 3;
+const OPEN_IN_ONE_REQUEST: u8 = 4;
 
 /// A placeholder for a record's own position in the log, which is unknown until the record is written.
 pub(super) const OWN_POSITION: Stamp = Stamp {
@@ -106,6 +107,8 @@ pub struct Transaction {
     /// Whether a producer aborted the transaction by taking over the id. If so, Kafka clients see the id as `Empty`
     /// once the markers are committed.
     pub is_aborted_by_init: bool,
+    /// Whether it is undecided, and only the call that opened it has its writes.
+    pub is_one_request: bool,
     /// The shards that still need its marker.
     pub participants: BTreeSet<Participant>,
 }
@@ -305,6 +308,7 @@ impl Field for Transaction {
             Some(Outcome::Abort) if self.is_aborted_by_init => ABORTED_BY_INIT,
             Some(Outcome::Abort) => 0,
             Some(Outcome::Commit) => 1,
+            None if self.is_one_request => OPEN_IN_ONE_REQUEST,
             None => 2,
         };
         self.number.put(to);
@@ -353,10 +357,11 @@ impl Field for Transaction {
             producer,
             started,
             is_aborted_by_init: outcome == ABORTED_BY_INIT,
+            is_one_request: outcome == OPEN_IN_ONE_REQUEST,
             outcome: match outcome {
                 0 | ABORTED_BY_INIT => Some(Outcome::Abort),
                 1 => Some(Outcome::Commit),
-                2 => None,
+                2 | OPEN_IN_ONE_REQUEST => None,
                 _ => return None,
             },
             participants,
@@ -413,6 +418,7 @@ mod tests {
             started: TimeMs(1_000),
             outcome: None,
             is_aborted_by_init: false,
+            is_one_request: false,
             participants: [
                 participant(ParticipantKind::Stream, 0),
                 participant(ParticipantKind::Stream, 5),

@@ -233,6 +233,16 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
+    fn write_again(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
+        let modified = self.file.metadata()?.modified()?;
+        let written = self.write_at(buffers, position);
+        // Only a file's owner may set its times.
+        if let Err(error) = self.file.set_modified(modified) {
+            tracing::warn!(%error, "cannot keep the modification time of a segment");
+        }
+        written
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }

@@ -171,6 +171,10 @@ impl DiskFile for MeteredFile {
         })
     }
 
+    fn write_again(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
+        with_ballast(&self.room, || self.inner.write_again(buffers, position))
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         let synced = self.room.activity.count_flush(|| self.inner.sync_data());
         synced.inspect_err(|error| {

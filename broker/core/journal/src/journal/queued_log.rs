@@ -125,6 +125,11 @@ impl QueuedLog {
         !std::mem::replace(&mut inbox.queued, true)
     }
 
+    /// Keeps the writer threads from an idle log, until [`Self::has_more`] is called. Returns `false` if it is not idle.
+    pub(super) fn take_turn(&self) -> bool {
+        !std::mem::replace(&mut self.inbox().queued, true)
+    }
+
     /// Locks the log, which blocks writes.
     pub(super) fn log(&self) -> WriterGuard<'_> {
         WriterGuard(self.writer())
@@ -165,7 +170,7 @@ impl QueuedLog {
     }
 
     /// Ends a turn. If it returns `true`, the caller must give the log another.
-    fn has_more(&self) -> bool {
+    pub(super) fn has_more(&self) -> bool {
         let mut inbox = self.inbox();
         inbox.queued = !inbox.batches.is_empty();
         inbox.queued

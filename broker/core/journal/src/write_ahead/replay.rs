@@ -123,7 +123,7 @@ impl Unreplayed {
                 let batches = run.iter().flat_map(|entry| &entry.batches);
                 let buffers: Vec<_> = batches.map(|batch| IoSlice::new(batch)).collect();
                 segment
-                    .write_at(&buffers, first.position)
+                    .write_again(&buffers, first.position)
                     .doing("write", &path)?;
                 length = length.max(run.last().map_or(0, end_of));
             }

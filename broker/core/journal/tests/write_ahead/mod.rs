@@ -135,6 +135,20 @@ fn the_logs_that_write_during_one_flush_share_the_next() {
 }
 
 #[test]
+fn batches_that_are_queued_together_share_a_flush() {
+    let disk = SimDisk::new(1);
+    let journal = start(&disk, 1 << 20);
+    let [log, other] = [0, 1].map(|shard| OpenLog::busy(&journal, shard));
+    let together = log.handle.together();
+    log.handle.write(batch(5, 1), Offset(6));
+    other.commit(5);
+    log.handle.write(batch(6, 1), Offset(7));
+    drop(together);
+    let events = log.events.wait(|it| *it == Event::Flushed(7));
+    assert!(!events.contains(&Event::Flushed(6)), "{events:?}");
+}
+
+#[test]
 fn a_large_batch_is_written_only_once() {
     let disk = SimDisk::new(1);
     let journal = start(&disk, 1 << 20);

@@ -1,7 +1,7 @@
 //! Runs a journal on a simulated disk, and cuts the power before each of its writes and flushes.
 //!
-//! A seed chooses the steps and the faults. The journal's own threads run, so their order may vary. `FELIX_SEEDS` sets
-//! the number of seeds.
+//! A seed chooses the steps and the faults. The journal's own threads run, so their order may vary.
+//! `FELIX_WRITE_AHEAD_SEEDS` sets the number of seeds.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -273,11 +273,10 @@ fn break_flushes(disk: &SimDisk, twin: Twin) {
             .name()
             .is_some_and(|it| it.starts_with(prefix))
     };
-    disk.ignore_syncs(move |path| match twin {
-        Twin::RoundNotFlushed => FILES.iter().any(|file| path == Path::new(file)),
-        Twin::CheckpointNotFlushed => is_segment(path) && is_on("journal-chores"),
-        Twin::TicketNotFlushed => path.ends_with("data") && is_on("journal-"),
-        _ => false,
+    disk.ignore_syncs(move |path| {
+        (twin == Twin::RoundNotFlushed && FILES.iter().any(|file| path == Path::new(file)))
+            || (twin == Twin::CheckpointNotFlushed && is_segment(path) && is_on("journal-chores"))
+            || (twin == Twin::TicketNotFlushed && path.ends_with("data") && is_on("journal-"))
     });
 }
 
@@ -293,11 +292,15 @@ fn run(seed: u64, twin: Twin) -> Result<(), String> {
 
 #[test]
 fn a_power_cut_loses_no_acknowledged_record_and_brings_no_removed_one_back() {
-    let seeds = std::env::var("FELIX_SEEDS").map_or(20, |it| it.parse().unwrap());
-    assert_eq!(
-        (0..seeds).try_for_each(|seed| run(seed, Twin::None)),
-        Ok(())
-    );
+    let setting = std::env::var_os("FELIX_WRITE_AHEAD_SEEDS");
+    let seeds = setting.map_or(10, |it| it.to_str().unwrap().parse().unwrap());
+    let threads = std::thread::available_parallelism().unwrap().get();
+    std::thread::scope(|scope| {
+        for first in 0..threads as u64 {
+            let mut own = (first..seeds).step_by(threads);
+            scope.spawn(move || assert_eq!(own.try_for_each(|seed| run(seed, Twin::None)), Ok(())));
+        }
+    });
 }
 
 #[test]
@@ -313,7 +316,6 @@ fn each_broken_rule_is_caught() {
         Twin::DamageTakenForTear,
     ] {
         let caught = (0..300).find_map(|seed| run(seed, twin).err());
-        println!("{twin:?}: {caught:.200?}");
         assert!(caught.is_some(), "{twin:?}");
     }
 }

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use felix_engine::transactions::{
     self as engine, Call, Coordinator, CoordinatorReply, Delivery, Effect, Message, Options,
     Participant, Record, Refused, TransactionalId,
@@ -53,6 +53,8 @@ pub(crate) type TransactionShard = Driver<TransactionCoordinatorShard>;
 /// The writes that a commit carries for one participant.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Writes {
+    /// One batch for a stream.
+    pub(crate) records: Option<Bytes>,
     pub(crate) caches: Vec<CacheWrite>,
     pub(crate) claims: Vec<ClaimsOf>,
     pub(crate) schedules: Vec<ScheduleWrite>,

@@ -221,7 +221,7 @@ fn encode(outcome: Outcome, times: Times) -> Result<RawAppended, Refused> {
 }
 
 /// Validates a batch's header, checksum and records, and prepares it for appending.
-fn validate(batch: &Bytes, spec: &StreamSpec) -> Result<ValidBatch, Failure> {
+pub(crate) fn validate(batch: &Bytes, spec: &StreamSpec) -> Result<ValidBatch, Failure> {
     let mut log = None;
     let header = match verify_from_client(batch) {
         Ok(header) => header,
@@ -292,9 +292,9 @@ fn validate(batch: &Bytes, spec: &StreamSpec) -> Result<ValidBatch, Failure> {
 }
 
 /// A batch that may be appended.
-struct ValidBatch {
-    draft: Draft,
-    header: BatchHeader,
+pub(crate) struct ValidBatch {
+    pub(crate) draft: Draft,
+    pub(crate) header: BatchHeader,
     /// The append time of all records, or -1 if they keep their own timestamps.
     append_time_ms: i64,
 }

@@ -8,6 +8,7 @@ use felix_model::routing::transaction_shard;
 use felix_model::transaction::{Outcome, WRITES_BYTES_MAX};
 use felix_wire::error::Failure;
 
+use super::abandoned::is_bound_to_connection;
 use super::coordinator;
 use super::costs::charge;
 use crate::logs::stream::StreamSpec;
@@ -70,9 +71,11 @@ impl<D: FnOnce(Result<ThrottledReply, Failure>) + Send + 'static> Request for Su
     fn bytes(&self) -> usize {
         let writes = &self.admitted.writes;
         let jobs = writes.values().flat_map(|it| &it.jobs);
+        let records = writes.values().flat_map(|it| &it.records);
+        let carried = jobs.map(|it| &it.job.value).chain(records);
         match writes.is_empty() {
             true => 64 * 1024,
-            false => WRITES_BYTES_MAX + jobs.map(|it| it.job.value.len()).sum::<usize>(),
+            false => WRITES_BYTES_MAX + carried.map(bytes::Bytes::len).sum::<usize>(),
         }
     }
 
@@ -94,12 +97,25 @@ impl<D: FnOnce(Result<ThrottledReply, Failure>) + Send + 'static> Request for Su
         if charged.rejection.is_some()
             && let Call::End {
                 outcome, prepared, ..
+            }
+            | Call::OneRequest {
+                outcome, prepared, ..
             } = &mut call
         {
             *outcome = Outcome::Abort;
             *prepared = BTreeSet::new();
         }
+        let opener = is_bound_to_connection(&call).then(|| {
+            let transactions = Arc::clone(&to.client.transactions);
+            (transactions, id.clone(), Arc::downgrade(&coordinator))
+        });
         coordinator.call(id, call, writes, move |mut answer| {
+            // A call that ran out of time may have opened the transaction too.
+            if let (Some((open, id, coordinator)), Ok(_) | Err(Refused::Busy), Some(number)) =
+                (opener, &answer.result, answer.stamp)
+            {
+                open.opened(id, coordinator, number);
+            }
             if let Some(rejection) = charged.rejection.filter(|_| answer.result.is_ok()) {
                 answer.result = Err(Refused::Rejected(rejection));
             }

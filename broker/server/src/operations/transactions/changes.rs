@@ -7,25 +7,27 @@ use felix_auth::Action;
 use felix_engine::transactions::{
     Call, CoordinatorReply, Participant, ParticipantKind, Refused, TransactionalId,
 };
+use felix_meta::SAFE_DEFAULTS;
 use felix_model::transaction::{Outcome, PARTICIPANTS_MAX, ProducerEpoch, Stamp, WRITES_BYTES_MAX};
 use felix_model::{Incarnation, ProducerId, ShardIndex, for_people};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{RawError, ShardsOf};
 use felix_wire::extension::requests::{JobWrite, List, Reply, Text};
 use felix_wire::extension::transactions::{
-    TransactionAbort, TransactionAdd, TransactionAnswer, TransactionCommit, TransactionEnd,
-    TransactionError, TransactionInit,
+    NOT_FINALIZED, StreamWrite, TransactionAbort, TransactionAdd, TransactionAnswer,
+    TransactionCommit, TransactionEnd, TransactionError, TransactionInit,
 };
 
 use crate::logs::coordinator::shard_of;
-use crate::logs::registry::spec::Spec;
 use crate::logs::transactions::not_coordinator;
 use crate::operations::caller::Caller;
-use crate::operations::client::{Client, StreamName};
+use crate::operations::client::Client;
 use crate::operations::kafka;
 use crate::operations::publish::records::producer_id;
 use crate::operations::transactions::calls::{Admitted, ThrottledReply};
-use crate::operations::transactions::{allow, caches, claims, error_of, failure, jobs, schedules};
+use crate::operations::transactions::{
+    allow, caches, claims, error_of, failure, jobs, records, schedules,
+};
 
 pub(super) async fn init(client: &Arc<Client>, request: &TransactionInit, caller: impl Caller) {
     let limit_ms = client.shared.config.transaction_timeout_max_ms;
@@ -145,15 +147,8 @@ async fn stream(
 ) -> Result<(Participant, u32), (RawError, String)> {
     let namespace = stream_shards.namespace.as_str();
     let name = stream_shards.stream.as_str();
-    let named = StreamName::Text(client.principal.tenant.as_str(), namespace, name);
-    let found = client.stream_to_publish(named).await;
-    let found = found.map_err(|it| (RawError::of(&it.clone().into()), it.message));
-    let spec = found?.spec();
-    // An in-memory shard would forget its transactions.
-    if spec.sync().is_none() {
-        let message = format!("stream `{name}` is in memory; a transaction needs a durable stream");
-        return Err((RawError::PolicyViolation, message));
-    }
+    let found = records::stream(client, namespace, name).await;
+    let spec = found.map_err(|it| (RawError::of(&it.clone().into()), it.message))?;
     let kind = ParticipantKind::Stream;
     let shard = ShardIndex::ZERO;
     let participant = Participant::new(kind, namespace, name, spec.incarnation, shard);
@@ -174,6 +169,7 @@ pub(super) async fn end(client: &Arc<Client>, request: TransactionEnd, caller: i
         claims: request.claims,
         schedules: List::default(),
         jobs: None,
+        streams: None,
     };
     let admitted = admit_end(client, &request, outcome).await;
     send(client, admitted, caller, Reply::TransactionEnd).await;
@@ -190,7 +186,12 @@ async fn admit_end(
     outcome: Outcome,
 ) -> Result<Admitted, Failure> {
     let id = allow(client, request.id.as_str())?;
+    let producer = producer(request.producer, request.epoch);
     let mut writes = BTreeMap::new();
+    if let Some(streams) = &request.streams {
+        check_one_request(client, streams)?;
+        Box::pin(records::admit(client, producer, streams, &mut writes)).await?;
+    }
     if outcome == Outcome::Commit {
         let bytes = request.caches.bytes_len().max(request.claims.bytes_len());
         let bytes = bytes.max(request.schedules.bytes_len());
@@ -212,13 +213,40 @@ async fn admit_end(
         schedules::admit(client, &request.schedules, &mut writes).await?;
         Box::pin(jobs::admit(client, &job_writes, &mut writes)).await?;
     }
-    let call = Call::End {
-        producer: producer(request.producer, request.epoch),
-        stamp: stamp(request.stamp.clone()),
-        outcome,
-        prepared: writes.keys().cloned().collect(),
+    let stamp = stamp(request.stamp.clone());
+    let prepared = writes.keys().cloned().collect();
+    let call = match request.streams {
+        Some(_) => Call::OneRequest {
+            producer,
+            stamp,
+            outcome,
+            prepared,
+        },
+        None => Call::End {
+            producer,
+            stamp,
+            outcome,
+            prepared,
+        },
     };
     Ok(Admitted { id, call, writes })
+}
+
+fn check_one_request(client: &Client, streams: &List<StreamWrite>) -> Result<(), Failure> {
+    let catalogue = client.shared.names.catalogue();
+    if catalogue.cluster().awaits_finalize(SAFE_DEFAULTS) {
+        let message = "a transaction in one request needs `felixctl cluster finalize`; until then, add its shards first";
+        return Err(Failure::new(Code::InvalidRequest, message).with_reason(NOT_FINALIZED));
+    }
+    if streams.len() > PARTICIPANTS_MAX {
+        return Err(over_limit(Refused::TooManyParticipants.to_string()));
+    }
+    match streams.bytes_len() {
+        0..=WRITES_BYTES_MAX => Ok(()),
+        bytes => Err(over_limit(format!(
+            "the request has {bytes} bytes of records, but the limit is {WRITES_BYTES_MAX}; append them on their shards"
+        ))),
+    }
 }
 
 async fn send(

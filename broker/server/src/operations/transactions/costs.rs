@@ -21,7 +21,7 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{OffsetsOf, RawError};
 use felix_wire::extension::requests::List;
 
-use super::{caches, jobs, schedules};
+use super::{caches, jobs, records, schedules};
 use crate::errors::append_failure;
 use crate::limits::{RECORD_OVERHEAD_BYTES, TRANSACTION_RECORD_BYTES};
 use crate::logs::stream::shard::StreamActor;
@@ -39,7 +39,7 @@ pub(crate) struct Charged {
     pub(crate) rejection: Option<Rejection>,
 }
 
-/// Charges a call to the client's quotas. A call that may end a transaction is never refused.
+/// Charges a call to the client's quotas. A call that may end an open transaction is never refused.
 pub(crate) fn charge(
     client: &Client,
     coordinator: &TransactionShard,
@@ -52,38 +52,80 @@ pub(crate) fn charge(
     // clears the transaction, so a second `Init` is charged.
     let has_transaction =
         |core: &Coordinator| core.record(id).is_some_and(|it| it.transaction.is_some());
-    let none = BTreeSet::new();
-    let (records, participants) = match call {
-        Call::Init { .. } if !coordinator.with_state(has_transaction) => (1, &none),
-        Call::Add { participants, .. } => (2, participants),
+    let open = |records, added: &[_]| charge_opening(client, actor, id, call, records, added);
+    match call {
+        Call::Init { .. } if !coordinator.with_state(has_transaction) => open(1, &[]),
+        Call::Add { participants, .. } => {
+            let added = participants.iter().map(|it| (it, Cost::default()));
+            open(2, &Vec::from_iter(added))
+        }
         Call::End { stamp, .. } if !writes.is_empty() => {
             let added = coordinator.with_state(|core| namespaces(core, id, *stamp));
             let charged = added.map(|added| charge_commit(client, id, &added, writes));
-            return Ok(charged.unwrap_or_default());
+            Ok(charged.unwrap_or_default())
         }
-        Call::Init { .. } | Call::End { .. } | Call::Abort => return Ok(Charged::default()),
-    };
+        // With another stamp, the call writes nothing.
+        Call::OneRequest { stamp, .. }
+            if coordinator
+                .with_state(|core| core.record(id).is_some_and(|it| it.stamp == *stamp)) =>
+        {
+            let batches = writes
+                .iter()
+                .filter_map(|(it, writes)| Some((it, records::cost(writes.records.as_ref()?))));
+            let streams = Vec::from_iter(batches);
+            let opened = open(2, &streams)?;
+            if streams.len() == writes.len() {
+                return Ok(opened);
+            }
+            let added = streams.iter().map(|(it, _)| Arc::clone(&it.namespace));
+            let mut charged = charge_commit(client, id, &added.collect(), writes);
+            charged.throttle_ms = charged.throttle_ms.max(opened.throttle_ms);
+            Ok(charged)
+        }
+        Call::Init { .. } | Call::End { .. } | Call::OneRequest { .. } | Call::Abort => {
+            Ok(Charged::default())
+        }
+    }
+}
+
+/// Charges `records` of the coordinator, and for each added participant its markers and the cost beside it.
+fn charge_opening(
+    client: &Client,
+    actor: &StreamActor,
+    id: &TransactionalId,
+    call: &Call,
+    records: u64,
+    added: &[(&Participant, Cost)],
+) -> Result<Charged, Failure> {
     // Refuse the call if the coordinator or a new participant has no disk space. A full participant could refuse the
     // `Begin`, but it would still have to write a marker into its reserved space.
     if actor.log().is_some_and(|log| !log.space.has_room(0))
-        || participants.iter().any(|it| is_full(client, id, it))
+        || added.iter().any(|(it, _)| is_full(client, id, it))
     {
         return Err(append_failure(AppendRefused::StorageFull));
     }
     // Only a stream keeps a transaction's `Begin` and marker for good.
     let mut purpose = Purpose::Finish;
-    for stream in participants
+    for (stream, cost) in added
         .iter()
-        .filter(|it| it.kind == ParticipantKind::Stream)
+        .filter(|(it, _)| it.kind == ParticipantKind::Stream)
     {
         purpose = Purpose::Start;
-        let stored = store(client, id, stream, own_records(2).bytes, purpose);
+        let stored = store(
+            client,
+            id,
+            stream,
+            own_records(2).bytes + cost.bytes,
+            purpose,
+        );
         stored.map_err(|exceeded| storage_refusal(client, call, exceeded))?;
     }
     let costs = || {
         let mut costs = Costs::from([("", own_records(records))]);
-        for participant in participants {
-            *costs.entry(&*participant.namespace).or_default() += own_records(2);
+        for (participant, cost) in added {
+            let total = costs.entry(&*participant.namespace).or_default();
+            *total += own_records(2);
+            *total += *cost;
         }
         costs
     };
@@ -155,7 +197,8 @@ fn charge_commit(
     }
     let costs = || {
         let mut costs = Costs::new();
-        for (participant, writes) in writes {
+        // Streams were charged when the transaction was opened.
+        for (participant, writes) in writes.iter().filter(|(it, _)| it.kind.is_prepared()) {
             let cost = costs.entry(&*participant.namespace).or_default();
             *cost += own_records(2);
             let scheduled = writes.schedules.iter().map(schedules::cost);

@@ -58,6 +58,7 @@ fn encode(message: &Message, writes: Writes) -> Result<Call, Failure> {
         batch: batch.map_err(|it| internal(&it))?.freeze(),
         caches: List::build(writes.caches).map_err(|it| internal(&it))?,
         claims: List::build(writes.claims).map_err(|it| internal(&it))?,
+        records: writes.records,
     };
     let ask = match writes.schedules.is_empty() && writes.jobs.is_empty() {
         true => Ask::ParticipantControl(request),

@@ -1,5 +1,6 @@
 //! Admits the calls of transactions, and connects coordinators with their participants.
 
+pub(crate) mod abandoned;
 pub(crate) mod caches;
 pub(crate) mod calls;
 mod changes;
@@ -13,6 +14,7 @@ pub(crate) mod listings;
 pub(crate) mod participant;
 pub(crate) mod pinning;
 pub(crate) mod producers;
+mod records;
 pub(crate) mod restored;
 pub(crate) mod schedules;
 

@@ -21,7 +21,7 @@ use felix_wire::extension::transactions::{
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
-use super::{caches, claims, coordinator, error_of};
+use super::{caches, claims, coordinator, error_of, records};
 use crate::clock::now;
 use crate::errors::append_failure;
 use crate::logs::cluster::NotServed;
@@ -84,6 +84,7 @@ pub(crate) async fn serve(
                 batch: request.batch.clone(),
                 caches: List::default(),
                 claims: request.claims.clone(),
+                records: None,
             };
             control(shared, &call.names, &begin, Some(request)).await
         }
@@ -157,7 +158,10 @@ async fn control(
             Some(append(shared, handle, shard, control).await?)
         }
         ParticipantKind::Stream => match stream(shared, names, request.incarnation).await {
-            Some(handle) => Some(append(shared, &handle, shard, control).await?),
+            Some(handle) => Some(match &request.records {
+                Some(batch) => records::prepare(shared, &handle, shard, control, batch).await?,
+                None => append(shared, &handle, shard, control).await?,
+            }),
             None => None,
         },
         ParticipantKind::Groups => {
@@ -261,6 +265,6 @@ fn owner(core: &Coordinator, number: Stamp) -> Option<TransactionalId> {
     })
 }
 
-fn invalid(message: &str) -> Failure {
+pub(super) fn invalid(message: &str) -> Failure {
     Failure::new(Code::InvalidRequest, message)
 }

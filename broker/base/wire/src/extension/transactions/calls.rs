@@ -202,8 +202,22 @@ item! {
     }
 }
 
+item! {
+    /// All the records that a transaction appends to one shard.
+    StreamWrite {
+        /// The namespace.
+        namespace: Text,
+        /// The stream.
+        stream: Text,
+        /// The shard.
+        shard: u32,
+        /// One batch, as for [`TransactionAppend`].
+        batch: Bytes,
+    }
+}
+
 layout! {
-    /// A [`TransactionEnd`] that commits, and also schedules records.
+    /// A [`TransactionEnd`] that commits, and can carry more kinds of writes.
     TransactionCommit {
         /// The transactional id.
         id: Text,
@@ -221,6 +235,8 @@ layout! {
         schedules: List<ScheduleWrite>,
         /// The jobs to add, cancel or finish.
         jobs: Option<List<JobWrite>> = 0x0004,
+        /// The records to append. If this is present, the call is the whole transaction, and none may be open.
+        streams: Option<List<StreamWrite>> = 0x0008,
     }
 }
 
@@ -314,6 +330,8 @@ layout! {
         caches: List<CacheWrite>,
         /// If the batch is a `Begin` for a shard's groups, the claims that they must check and reserve.
         claims: List<ClaimsOf>,
+        /// If the batch is a `Begin` for a stream's shard, a batch of records to append with it.
+        records: Option<Bytes> = 0x0001,
     }
 }
 
