@@ -41,6 +41,7 @@ mod room;
 mod rounds;
 mod spelling;
 mod write_ahead;
+mod writer;
 
 pub use activity::{Calls, DiskActivity};
 pub use metered::disk_with_ballast;

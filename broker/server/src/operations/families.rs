@@ -99,6 +99,7 @@ pub(crate) enum RawCall {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most calls are the large ones")]
 pub(crate) enum TransactionCall {
     Change(ChangeCall),
     Inspect(InspectCall),

@@ -178,6 +178,7 @@ pub(super) enum Caller {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "steps are kept in boxes")]
 pub(super) enum Step {
     Request(usize, Request, Caller),
     Reply(Caller, Reply),

@@ -1,4 +1,4 @@
-//! One log of a journal, with its inbox of queued batches and its completion callbacks.
+//! One log of a journal, with its inbox of queued batches.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -8,20 +8,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use felix_model::Offset;
 use felix_model::transaction::needs_flush;
-use felix_model::{BatchHeader, Offset};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use super::open::Claim;
 use super::pool::{Chore, Pool};
 use super::rounds::Commit;
+use super::writer::Writer;
 use super::{Completions, SyncMode, WriteFailure};
 use crate::limits;
 use crate::log::{
     AppendFailed, CompactFailed, CompactOptions, Compacted, Keep, Log, RollFailed, SyncFailed,
     SyncJob,
 };
-use crate::write_ahead::{self, Entry, Unreadable, Unreplayed};
+use crate::write_ahead::{Entry, Unreadable, Unreplayed};
 
 /// A log with its inbox. A thread must hold `writer` to take from the inbox, so batches are written in queue order
 /// whichever thread writes them.
@@ -44,16 +45,6 @@ struct Inbox {
     /// Whether the log is in the writers' queue, is being written, or waits for a round.
     queued: bool,
     closed: bool,
-}
-
-pub(super) struct Writer {
-    log: Log,
-    completions: Arc<dyn Completions>,
-    /// Set after a failure is reported. While it is set, batches are dropped, because the caller queued them before it
-    /// knew of the failure. The first batch that begins at the log's end clears it.
-    rewinding: bool,
-    poison_told: bool,
-    last_write: Instant,
 }
 
 impl fmt::Debug for QueuedLog {
@@ -100,13 +91,7 @@ impl QueuedLog {
     ) -> Self {
         Self {
             inbox: Mutex::default(),
-            writer: Mutex::new(Writer {
-                log,
-                completions,
-                rewinding: false,
-                poison_told: false,
-                last_write: Instant::now(),
-            }),
+            writer: Mutex::new(Writer::new(log, completions)),
             sync,
             flush_planned: AtomicBool::new(false),
             rest_planned: AtomicBool::new(false),
@@ -505,117 +490,10 @@ impl QueuedLog {
 
 const IDLE: Duration = Duration::from_millis(limits::IDLE_CLOSE_MS);
 
-impl Writer {
-    /// Drops the batches that were queued before the caller learned of a failure.
-    fn without_stale(&mut self, mut group: Vec<Bytes>) -> Vec<Bytes> {
-        if !self.rewinding {
-            return group;
-        }
-        let end = self.log.end();
-        let fresh = group.iter().position(|batch| base_of(batch) == Some(end));
-        match fresh {
-            Some(fresh) if !self.log.is_poisoned() => {
-                self.rewinding = false;
-                group.drain(..fresh);
-                group
-            }
-            Some(_) | None => Vec::new(),
-        }
-    }
-
-    /// Appends a group of batches. If one is invalid, the batches before it are still appended.
-    fn append(&mut self, group: &[Bytes]) -> Result<(), AppendFailed> {
-        match self.log.append(group) {
-            Err(AppendFailed::NotContiguous { .. } | AppendFailed::Malformed(_)) => group
-                .iter()
-                .try_for_each(|batch| self.log.append(std::slice::from_ref(batch))),
-            other => other,
-        }
-    }
-
-    fn append_failed(&mut self, failed: &AppendFailed) {
-        match failed {
-            // If the log is poisoned, report `Poisoned` whatever caused the failure. The other errors promise that
-            // nothing was written, but this write may not have been undone, so recovery could still find it.
-            _ if self.log.is_poisoned() => self.poisoned(),
-            AppendFailed::Poisoned => self.poisoned(),
-            AppendFailed::Full => self.fail(WriteFailure::Full),
-            AppendFailed::Io(_) => self.fail(WriteFailure::Io),
-            AppendFailed::NotContiguous { .. } | AppendFailed::Malformed(_) => {
-                tracing::error!(error = %failed, dir = %self.log.dir().display(), "cannot append a batch to the log");
-                self.fail(WriteFailure::Io);
-            }
-        }
-    }
-
-    fn fail(&mut self, why: WriteFailure) {
-        self.rewinding = true;
-        self.completions.failed(self.log.end(), why);
-    }
-
-    fn poisoned(&mut self) {
-        self.rewinding = true;
-        if !std::mem::replace(&mut self.poison_told, true) {
-            self.completions
-                .failed(self.log.durable_end(), WriteFailure::Poisoned);
-        }
-    }
-
-    /// Syncs the batches written so far, and reports the result at the earliest moment.
-    fn commit(&mut self) {
-        let mut has_failed = false;
-        self.log.sync_and_report(|result| match result {
-            Ok(end) => self.completions.flushed(end),
-            Err(_) => has_failed = true,
-        });
-        if has_failed {
-            self.poisoned();
-        }
-    }
-
-    fn take_ticket(&mut self) {
-        let is_due = self.log.ticket().is_none() && !self.log.is_poisoned();
-        if is_due && self.log.take_ticket(write_ahead::random()).is_err() {
-            self.poisoned();
-        }
-    }
-
-    /// The log with its ticket, if it holds one.
-    fn unreplayed(&self) -> Option<Unreplayed> {
-        Some(Unreplayed {
-            ticket: self.log.ticket()?,
-            dir: self.log.dir().to_path_buf(),
-        })
-    }
-
-    fn report_flush(&mut self, result: &Result<Offset, SyncFailed>) {
-        match result {
-            Ok(end) => self.completions.flushed(*end),
-            Err(_) => self.poisoned(),
-        }
-    }
-
-    fn rest(&mut self) {
-        let before = self.log.durable_end();
-        let result = self.log.rest();
-        let end = self.log.durable_end();
-        match result {
-            Ok(()) if end > before => self.completions.flushed(end),
-            Ok(()) => {}
-            Err(_) => self.poisoned(),
-        }
-    }
-}
-
 /// Whether these batches should go through the write-ahead files. Those do not grow on a disk that is filling up.
 fn may_share_flush(group: &[Bytes], pool: &Pool) -> bool {
     let bytes: u64 = group.iter().map(|batch| batch.len() as u64).sum();
     bytes <= limits::WRITE_AHEAD_ENTRY_BYTES_MAX
         && pool.write_ahead().is_ready()
         && !pool.room().is_low()
-}
-
-fn base_of(batch: &Bytes) -> Option<Offset> {
-    let header = BatchHeader::parse(batch).ok()?;
-    u64::try_from(header.base_offset).ok().map(Offset)
 }

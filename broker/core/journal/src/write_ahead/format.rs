@@ -11,7 +11,7 @@
 //! pass for a round.
 
 use bytes::Bytes;
-use felix_model::codec::{Cursor, Envelope, Field, layout};
+use felix_model::codec::{self, Cursor, Envelope, Field, layout};
 
 const FILE: Envelope = Envelope::new(b"FXWA");
 const VERSION: u16 = 1;
@@ -103,7 +103,7 @@ pub(super) fn parse(file: &Bytes) -> Contents {
         entries: Vec::new(),
         is_whole: true,
     };
-    let salt = salt.to_be_bytes();
+    let salt: [u8; 8] = codec::encode_array(&salt);
     let finder = memchr::memmem::Finder::new(&salt);
     let mut rest = file.slice(HEADER_BYTES..);
     let mut has_skipped = false;

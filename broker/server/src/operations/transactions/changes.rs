@@ -9,7 +9,7 @@ use felix_engine::transactions::{
 };
 use felix_meta::SAFE_DEFAULTS;
 use felix_model::transaction::{Outcome, PARTICIPANTS_MAX, ProducerEpoch, Stamp, WRITES_BYTES_MAX};
-use felix_model::{Incarnation, ProducerId, ShardIndex, for_people};
+use felix_model::{Incarnation, ProducerId, Remedy, ShardIndex, for_people};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{RawError, ShardsOf};
 use felix_wire::extension::requests::{JobWrite, List, Reply, Text};
@@ -235,7 +235,10 @@ async fn admit_end(
 fn check_one_request(client: &Client, streams: &List<StreamWrite>) -> Result<(), Failure> {
     let catalogue = client.shared.names.catalogue();
     if catalogue.cluster().awaits_finalize(SAFE_DEFAULTS) {
-        let message = "a transaction in one request needs `felixctl cluster finalize`; until then, add its shards first";
+        let message = format!(
+            "a transaction in one request needs a finalized cluster; {}",
+            Remedy::Finalize
+        );
         return Err(Failure::new(Code::InvalidRequest, message).with_reason(NOT_FINALIZED));
     }
     if streams.len() > PARTICIPANTS_MAX {
