@@ -170,7 +170,7 @@ impl Journal {
     /// free space of its file system.
     ///
     /// # Errors
-    /// Fails if a thread cannot be started, or if the logs cannot be listed or the free space cannot be read.
+    /// Fails if a thread cannot be started or the free space cannot be read.
     pub fn start(
         disk: Arc<dyn Disk>,
         root: &Path,

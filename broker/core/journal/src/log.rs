@@ -48,7 +48,7 @@ pub use presence::missing_start;
 pub use retain::TruncateRefused;
 pub use retention::{RetainJob, RetentionPolicy, is_worth_freeing};
 pub use sync::SyncJob;
-pub use ticket::accept_lost_tail;
+pub use ticket::{accept_lost_tail, check_tail};
 
 pub(crate) use compact::Pace;
 pub(crate) use end::End;

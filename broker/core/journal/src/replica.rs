@@ -22,7 +22,7 @@ mod prefix;
 mod salvage;
 mod survivors;
 
-pub use crate::log::{accept_lost_tail, missing_start};
+pub use crate::log::{accept_lost_tail, check_tail, missing_start};
 pub use aside::set_aside;
 pub use generations::Generations;
 pub use mend::{NotMended, Source, mend};

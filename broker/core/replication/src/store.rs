@@ -140,13 +140,12 @@ impl Store {
         match op {
             DiskOp::Open => {
                 replica::finish_replacement(disk.as_ref(), dir)?;
-                if self.context.promises.get(&self.id).forgotten == Forgotten::Anything {
-                    replica::accept_lost_tail(disk.as_ref(), dir)?;
-                }
+                self.check_tail()?;
                 self.check_start()?;
             }
             DiskOp::OpenIntact => {
                 replica::finish_replacement(disk.as_ref(), dir)?;
+                self.check_tail()?;
                 if !replica::is_intact(disk.as_ref(), dir, self.storage.options)? {
                     return Err(Failure {
                         fault: Fault::Missing,
@@ -198,6 +197,21 @@ impl Store {
         }
         stamp::accept_copy(dir);
         Ok(Input::Opened(opened))
+    }
+
+    /// Handles a log whose newest records were lost with a write-ahead file. A replica goes on once its promise records
+    /// that. A single copy waits for the operator, also while it is being moved.
+    fn check_tail(&self) -> Result<(), Failure> {
+        let (disk, dir) = (self.context.options.disk.as_ref(), &self.storage.dir);
+        if self.repairs.assignment.lock().replicas.len() <= 1 {
+            replica::check_tail(disk, dir).map_err(|refused| Failure {
+                fault: Fault::Refused,
+                message: refused.to_string(),
+            })?;
+        } else if self.context.promises.get(&self.id).forgotten == Forgotten::Anything {
+            replica::accept_lost_tail(disk, dir)?;
+        }
+        Ok(())
     }
 
     /// Fails if the oldest segments were removed by hand and the peers still have them. Otherwise this replica could

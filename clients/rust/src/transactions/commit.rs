@@ -31,6 +31,9 @@ use crate::raw::{Coordinated, List, Raw, RawError, ShardsOf};
 /// The pause before a call to the coordinator is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// While a quota refuses a commit, the pause doubles up to this.
+const QUOTA_PAUSE_MAX: Duration = Duration::from_millis(500);
+
 /// A commit that has only been refused is not sent again this close to its deadline.
 const LAST_ATTEMPT_BEFORE: Duration = Duration::from_millis(250);
 
@@ -56,6 +59,9 @@ struct Commit<'a> {
     over_quota: Option<CallFailed>,
     /// When the commit was last sent.
     sent_at: Option<Instant>,
+    /// Whether an attempt in one request may have arrived before the commit fell back to several. An `Add` that finds
+    /// the stamp unchanged rules that out.
+    may_have_arrived: bool,
 }
 
 /// The encoded batches of each shard.
@@ -106,6 +112,7 @@ async fn commit_with_id(
         throttled: Arc::default(),
         over_quota: None,
         sent_at: None,
+        may_have_arrived: false,
     };
     let outcome = Box::pin(commit.run(plan, early)).await;
     pool.give_back(session);
@@ -149,7 +156,12 @@ impl Commit<'_> {
             self.session.in_steps_until = Some(Instant::now() + METADATA_TTL);
         }
         let written = timeout_at(self.deadline, self.write(plan, producer, batches)).await;
-        let number = written.map_err(|_| self.late())??;
+        let number = match written.unwrap_or_else(|_| Err(self.late())) {
+            Err(failed) if self.may_have_arrived => {
+                Err(TransactionFailed::OutcomeUnknown(failed.to_string()))
+            }
+            written => written,
+        }?;
         let outcome = self.end(plan, producer, Pending::new(number), None).await;
         outcome.unwrap_or_else(|| Err(self.late()))
     }
@@ -262,6 +274,7 @@ impl Commit<'_> {
     ) -> Result<Stamp, TransactionFailed> {
         let deadline = Instant::now() + Duration::from_millis(self.timeout_ms.into());
         let number = self.add(plan, producer).await?;
+        self.may_have_arrived = false;
         let mut appends = JoinSet::new();
         let throttled = Arc::clone(&self.throttled);
         for (routed, batches) in batches {
@@ -332,7 +345,7 @@ impl Commit<'_> {
             self.over_quota = None;
             self.session.note_throttle(&answer);
             let is_stale = answer.error == TransactionError::StaleStamp.number();
-            if is_stale && stamp_of(&answer) != self.session.stamp {
+            if is_stale && !self.may_have_arrived && stamp_of(&answer) != self.session.stamp {
                 self.session.stamp = stamp_of(&answer);
                 continue;
             }
@@ -359,6 +372,7 @@ impl Commit<'_> {
         streams: Option<List<StreamWrite>>,
     ) -> Option<Result<(), TransactionFailed>> {
         let deadline = self.deadline;
+        let mut pause = PAUSE;
         let mut why = "the coordinator did not answer in time".to_owned();
         while Instant::now() < deadline {
             let commit = TransactionCommit {
@@ -388,7 +402,10 @@ impl Commit<'_> {
                 .cloned();
             match pending.next(answer) {
                 Next::Repeat(cause) => why = cause,
-                Next::InSteps => return None,
+                Next::InSteps => {
+                    self.may_have_arrived = pending.is_in_doubt;
+                    return None;
+                }
                 Next::Decided(outcome, stamp) => {
                     self.session.stamp = stamp;
                     self.session.timeout_ms = Some(self.timeout_ms);
@@ -402,10 +419,15 @@ impl Commit<'_> {
                 }
             }
             // An attempt that the deadline cuts short would leave the outcome unknown.
-            if !pending.is_in_doubt && Instant::now() + LAST_ATTEMPT_BEFORE > deadline {
+            let left = deadline.saturating_duration_since(Instant::now() + LAST_ATTEMPT_BEFORE);
+            if !pending.is_in_doubt && left.is_zero() {
                 break;
             }
-            sleep(PAUSE).await;
+            pause = match self.over_quota {
+                Some(_) => (pause * 2).min(QUOTA_PAUSE_MAX).min(left).max(PAUSE),
+                None => PAUSE,
+            };
+            sleep(pause).await;
         }
         Some(Err(match pending.is_in_doubt {
             true => TransactionFailed::OutcomeUnknown(why),

@@ -22,7 +22,7 @@ pub(super) struct Pending {
 pub(super) enum Next {
     /// Send the commit again. The string is the reason.
     Repeat(String),
-    /// The broker cannot take a transaction in one request, and nothing has changed.
+    /// The broker cannot take a transaction in one request, and this attempt has changed nothing.
     InSteps,
     /// The coordinator decided the transaction. The id's next transaction must send this stamp.
     Decided(Result<(), TransactionFailed>, Option<Stamp>),
@@ -120,8 +120,7 @@ impl Pending {
                 return Next::Repeat(failed.to_string());
             }
             // An earlier release does not know the call's new field.
-            if !self.is_in_doubt
-                && matches!(&failed, CallFailed::Refused(it) if matches!(it.reason.as_deref(), Some(NOT_FINALIZED | "malformed")))
+            if matches!(&failed, CallFailed::Refused(it) if matches!(it.reason.as_deref(), Some(NOT_FINALIZED | "malformed")))
             {
                 return Next::InSteps;
             }

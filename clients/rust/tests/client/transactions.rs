@@ -212,6 +212,25 @@ async fn one_request_that_never_arrived_does_not_take_another_transaction_for_it
 }
 
 #[tokio::test]
+async fn a_lost_request_falls_back_to_steps_only_if_the_stamp_shows_that_it_never_arrived() {
+    for has_arrived in [false, true] {
+        let work = async |client: Client| count(client.transactions()).await;
+        let outcome = against(work, async |broker| {
+            broker.init(None, 0).await;
+            broker.refuse(Code::LeadershipLost).await;
+            let error = has_arrived.then_some(TransactionError::StaleStamp);
+            assert_eq!(broker.add(error, 10).await.stamp, stamp(1));
+            match has_arrived {
+                true => drop(broker.init(None, 1).await),
+                false => drop(broker.end(None, 11).await),
+            }
+        });
+        let code = has_arrived.then(|| "outcome_unknown".to_owned());
+        assert_eq!(outcome.await, (code, 1));
+    }
+}
+
+#[tokio::test]
 async fn a_second_commit_reuses_the_id_and_continues_its_sequence() {
     let work = async |client: Client| {
         for _ in 0..2 {

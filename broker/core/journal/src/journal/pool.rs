@@ -91,7 +91,7 @@ impl Pool {
             room: Arc::clone(&room),
         });
         let pool = Arc::new(Self {
-            write_ahead: WriteAhead::recover(Arc::clone(&disk) as _, root)?,
+            write_ahead: WriteAhead::recover(Arc::clone(&disk) as _, root),
             rounds: Rounds::default(),
             files: OpenFiles::new(disk, options.open_files),
             awake_left: AtomicUsize::new(options.awake_logs),

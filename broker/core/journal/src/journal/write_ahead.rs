@@ -22,6 +22,8 @@ const CONFIRM_AFTER: Duration = Duration::from_millis(limits::WRITE_AHEAD_CONFIR
 pub(super) struct WriteAhead {
     disk: Arc<dyn Disk>,
     root: PathBuf,
+    /// Whether every log that needs a replay is known.
+    may_be_emptied: bool,
     /// The size at which a file is full. Zero until the files are in use.
     file_bytes: AtomicU64,
     /// The files that can take rounds. The first takes the next one, and this lock is held meanwhile.
@@ -58,11 +60,16 @@ struct Retired {
 
 impl WriteAhead {
     /// Replays the logs under `root` that were not closed cleanly. If that fails for a log, it is tried again later.
-    pub(super) fn recover(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, DiskError> {
-        let logs = write_ahead::find_unreplayed(disk.as_ref(), root)?;
+    pub(super) fn recover(disk: Arc<dyn Disk>, root: &Path) -> Self {
+        let mut logs = BTreeSet::new();
+        let searched = write_ahead::find_unreplayed(disk.as_ref(), root, &mut logs);
+        if let Err(error) = &searched {
+            tracing::error!(%error, "a log there may need the write-ahead files, so they are not used; mend the directory and restart the broker");
+        }
         let files = Self {
             disk,
             root: root.to_path_buf(),
+            may_be_emptied: searched.is_ok(),
             file_bytes: AtomicU64::default(),
             ready: Mutex::default(),
             is_ready: AtomicBool::default(),
@@ -71,12 +78,12 @@ impl WriteAhead {
             unreplayed: Mutex::default(),
         };
         files.replay(logs, Unreadable::Damaged);
-        Ok(files)
+        files
     }
 
     /// Creates the files, unless they are already in use.
     pub(super) fn begin(&self, file_bytes: u64) {
-        if self.file_bytes.swap(file_bytes.max(1), Relaxed) == 0 {
+        if self.may_be_emptied && self.file_bytes.swap(file_bytes.max(1), Relaxed) == 0 {
             let files = write_ahead::paths(&self.root).map(|path| Retired {
                 path,
                 full: None,

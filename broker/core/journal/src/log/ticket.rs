@@ -49,7 +49,7 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    pub(super) fn of(entries: &[Entry]) -> Self {
+    pub(crate) fn of(entries: &[Entry]) -> Self {
         let names = || entries.iter().map(|entry| entry.name.as_str());
         Self {
             tickets: names().filter_map(Ticket::parse).collect(),
@@ -95,6 +95,11 @@ impl Tail {
             kind: DamageKind::LostTail,
         }))
     }
+}
+
+/// Fails if the closed log in `dir` may lack records that were written ahead.
+pub fn check_tail(disk: &dyn Disk, dir: &Path) -> Result<(), OpenRefused> {
+    Tail::read(disk, dir)?.check_readable(disk, dir)
 }
 
 /// Lets the closed log in `dir` open without the records that were lost with a write-ahead file.

@@ -5,9 +5,10 @@ use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
 use super::format::{self, Entry};
+use crate::data_dir::{CACHES, STREAMS};
 use crate::disk::{Disk, DiskError, IoContext};
-use crate::log::{Kind, OpenRefused, Tail, Ticket, has_rebooted, plan, segment_path};
-use crate::{data_dir, durable};
+use crate::durable;
+use crate::log::{Kind, OpenRefused, Tail, Ticket, has_rebooted, mark_file, plan, segment_path};
 
 /// A log that still holds a ticket, although it takes no more writes. It does not open until it is replayed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,22 +17,41 @@ pub(crate) struct Unreplayed {
     pub(crate) ticket: Ticket,
 }
 
-/// Lists the tickets in a data directory. No log may be open.
+/// How far below `streams` or `caches` a log lies at most: tenant, namespace, a name in two parts, shard and log.
+const DEPTH_MAX: usize = 6;
+
+/// Adds the tickets in a data directory to `found`. No log may be open.
+///
+/// # Errors
+/// If a directory cannot be listed. All others are still searched.
 pub(crate) fn find_unreplayed(
     disk: &dyn Disk,
     root: &Path,
-) -> Result<BTreeSet<Unreplayed>, DiskError> {
-    let streams = data_dir::logs(disk, root)?.into_iter();
-    let streams = streams.flat_map(|log| [data_dir::group_log_beside(&log.dir), log.dir]);
-    let caches = data_dir::cache_logs(disk, root)?.into_iter();
-    let mut found = BTreeSet::new();
-    for dir in streams.chain(caches.map(|log| log.dir)) {
-        for ticket in Tail::read(disk, &dir)?.tickets {
+    found: &mut BTreeSet<Unreplayed>,
+) -> Result<(), DiskError> {
+    let mut result = Ok(());
+    let mut dirs = vec![(root.join(STREAMS), 0), (root.join(CACHES), 0)];
+    while let Some((dir, depth)) = dirs.pop() {
+        let entries = match disk.list(&dir).doing("list", &dir) {
+            Ok(entries) => entries,
+            Err(error) => {
+                if !matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) {
+                    result = Err(error);
+                }
+                continue;
+            }
+        };
+        for ticket in Tail::of(&entries).tickets {
             let dir = dir.clone();
             found.insert(Unreplayed { dir, ticket });
         }
+        // Outside a log, try every name, because a link to a directory is not listed as one.
+        let mark = mark_file(&dir);
+        if depth < DEPTH_MAX && !entries.iter().any(|it| mark.ends_with(&it.name)) {
+            dirs.extend(entries.iter().map(|it| (dir.join(&it.name), depth + 1)));
+        }
     }
-    Ok(found)
+    result
 }
 
 /// What a replay does about a write-ahead file that cannot be read.

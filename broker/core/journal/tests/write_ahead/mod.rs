@@ -149,6 +149,23 @@ fn batches_that_are_queued_together_share_a_flush() {
 }
 
 #[test]
+fn a_group_log_is_replayed_while_its_shard_has_no_data_log() {
+    let disk = SimDisk::new(1);
+    let journal = start(&disk, 1 << 20);
+    let (group, events) = (dir(0).with_file_name("group"), Arc::new(Events::default()));
+    let listener = Arc::new(Listener(Arc::clone(&events)));
+    let opened = journal.open_log(&group, OPTIONS, SyncMode::OnCommit, listener);
+    let handle = opened.unwrap().0;
+    let log = OpenLog { handle, events };
+    (0..5).for_each(|offset| log.commit(offset));
+
+    let disk = after_power_cut(&disk, 1);
+    drop(start(&disk, 1 << 20));
+    let (log, _) = Log::open(Arc::new(disk), &group, OPTIONS).unwrap();
+    assert_eq!(values(&log.reader(), Offset(0)), expected(0..5));
+}
+
+#[test]
 fn a_large_batch_is_written_only_once() {
     let disk = SimDisk::new(1);
     let journal = start(&disk, 1 << 20);

@@ -64,7 +64,6 @@ pub(crate) fn charge(
             let charged = added.map(|added| charge_commit(client, id, &added, writes));
             Ok(charged.unwrap_or_default())
         }
-        // With another stamp, the call writes nothing.
         Call::OneRequest { stamp, .. }
             if coordinator
                 .with_state(|core| core.record(id).is_some_and(|it| it.stamp == *stamp)) =>
@@ -82,9 +81,12 @@ pub(crate) fn charge(
             charged.throttle_ms = charged.throttle_ms.max(opened.throttle_ms);
             Ok(charged)
         }
-        Call::Init { .. } | Call::End { .. } | Call::OneRequest { .. } | Call::Abort => {
-            Ok(Charged::default())
+        // A repeat is refused for its stamp. But a call that guessed the next stamp must not commit uncharged.
+        Call::OneRequest { .. } => {
+            let message = "the transaction was sent before the id's previous one had ended";
+            Ok(rejected(RejectionKind::Conflict, message.to_owned(), 0))
         }
+        Call::Init { .. } | Call::End { .. } | Call::Abort => Ok(Charged::default()),
     }
 }
 
@@ -106,18 +108,12 @@ fn charge_opening(
     }
     // Only a stream keeps a transaction's `Begin` and marker for good.
     let mut purpose = Purpose::Finish;
-    for (stream, cost) in added
+    for (stream, _) in added
         .iter()
         .filter(|(it, _)| it.kind == ParticipantKind::Stream)
     {
         purpose = Purpose::Start;
-        let stored = store(
-            client,
-            id,
-            stream,
-            own_records(2).bytes + cost.bytes,
-            purpose,
-        );
+        let stored = store(client, id, stream, own_records(2).bytes, purpose);
         stored.map_err(|exceeded| storage_refusal(client, call, exceeded))?;
     }
     let costs = || {
@@ -132,8 +128,14 @@ fn charge_opening(
     let charged = client
         .used
         .write_together(&client.principal.subject, costs, purpose, |_| true);
+    let throttle_ms = charged.map_err(|exceeded| client.shared.exceeded(exceeded))?;
+    // Only now, or each attempt that waits for a rate would count its records as stored.
+    for (stream, cost) in added.iter().filter(|(_, cost)| cost.bytes > 0) {
+        let stored = store(client, id, stream, cost.bytes, purpose);
+        stored.map_err(|exceeded| storage_refusal(client, call, exceeded))?;
+    }
     Ok(Charged {
-        throttle_ms: charged.map_err(|exceeded| client.shared.exceeded(exceeded))?,
+        throttle_ms,
         rejection: None,
     })
 }
