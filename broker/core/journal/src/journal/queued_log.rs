@@ -56,7 +56,7 @@ impl fmt::Debug for QueuedLog {
     }
 }
 
-/// What a log needs after its turn.
+/// The next step of a log after its turn.
 pub(super) enum Next {
     Idle,
     /// Another turn, because more batches are queued.

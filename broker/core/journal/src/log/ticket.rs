@@ -40,7 +40,7 @@ impl Ticket {
     }
 }
 
-/// What a log's directory says about durable records that its segments may lack.
+/// The files in a log's directory which show that its segments may lack durable records.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     /// There is more than one only if a power cut undid the removal of an earlier one.

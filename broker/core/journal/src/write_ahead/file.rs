@@ -15,7 +15,7 @@ pub(crate) struct WriteAheadFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     salt: u64,
-    /// Where the next round begins.
+    /// The position of the next round.
     end: u64,
     /// The length of the file.
     length: u64,

@@ -37,7 +37,7 @@ layout! {
 pub(crate) struct Entry {
     /// The number of the log's ticket.
     pub(crate) ticket: u64,
-    /// Where the batches begin in the segment.
+    /// The position of the batches in the segment.
     pub(crate) position: u64,
     pub(crate) batches: Vec<Bytes>,
 }
@@ -83,7 +83,7 @@ pub(super) fn round(salt: u64, entries: &[Entry]) -> Vec<u8> {
     })
 }
 
-/// What a write-ahead file holds.
+/// The decoded contents of a write-ahead file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
     /// The entries of all intact rounds.

@@ -54,7 +54,7 @@ pub(crate) fn find_unreplayed(
     result
 }
 
-/// What a replay does about a write-ahead file that cannot be read.
+/// How a replay treats a write-ahead file that cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unreadable {
     /// Fail, because the disk may work again.

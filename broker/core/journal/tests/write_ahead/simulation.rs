@@ -30,7 +30,7 @@ pub(super) enum Twin {
     DamageTakenForTear,
 }
 
-/// What the steps share with the disk's hook.
+/// The state that the steps share with the disk's hook.
 struct Checker {
     expected: [Expected; LOGS],
     dice: Dice,
