@@ -139,6 +139,13 @@ impl Wire {
         self
     }
 
+    /// Uses another tenant for later streams.
+    #[must_use]
+    pub fn with_tenant(mut self, tenant: &str) -> Self {
+        tenant.clone_into(&mut self.tenant);
+        self
+    }
+
     /// Opens a stream without authenticating it.
     pub async fn open(&self) -> Result<Stream, WireFailed> {
         let (send, recv) = in_time(async { Ok(self.connection.open_bi().await?) }).await?;

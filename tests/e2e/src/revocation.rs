@@ -45,6 +45,11 @@ impl Kind {
         Self::Delegation,
         Self::Tenant,
     ];
+
+    /// The tenant of the token. Deleting `dev` would lock out the node's own broker.
+    pub fn tenant(self) -> &'static str {
+        if self == Self::Tenant { "other" } else { "dev" }
+    }
 }
 
 /// Why the measurement failed.
@@ -172,6 +177,37 @@ async fn worker_for(home: &Home, node: &Node, exchange: &Value) -> reqwest::Resu
     Ok(token.unwrap_or_default().to_owned())
 }
 
+/// Creates the tenant `other` with the stream `orders`, and returns its administrator's token.
+async fn other_tenant(home: &Home, node: &Node) -> reqwest::Result<String> {
+    let admins = json!({"initial_admin_principals": [ALICE]});
+    node.bootstrap(home, "tenants/other/initialize", &admins)
+        .await?;
+    let mint = async |audience: &str| {
+        let spec = json!({"principal": ALICE, "audience": audience});
+        let minted = node
+            .bootstrap(home, "tenants/other/dev-token", &spec)
+            .await?;
+        let token = minted.get("felix_token").and_then(Value::as_str);
+        reqwest::Result::Ok(token.unwrap_or_default().to_owned())
+    };
+    let admin = mint("felix-controlplane").await?;
+    let stream = json!({
+        "stream": "orders", "kind": "Stream", "shards": 1, "retention": {},
+        "consistency": "Leader", "delivery": "AtLeastOnce", "durable": true,
+    });
+    for (path, spec) in [
+        (
+            "/v1/tenants/other/namespaces",
+            json!({"namespace": "default"}),
+        ),
+        ("/v1/tenants/other/namespaces/default/streams", stream),
+    ] {
+        node.controlplane(&admin, reqwest::Method::POST, path, Some(&spec))
+            .await?;
+    }
+    mint("felix-broker").await
+}
+
 /// A claim of a token, unverified.
 fn claim(token: &str, claim: &str) -> Option<String> {
     use base64::Engine as _;
@@ -213,7 +249,7 @@ pub async fn revoke(node: &Node, kind: Kind, token: &str) -> reqwest::Result<()>
             ask(node, delete, path, Some(&may_act())).await?;
         }
         Kind::Tenant => {
-            ask(node, delete, "/v1/tenants/dev", None).await?;
+            ask(node, delete, "/v1/tenants/other", None).await?;
         }
     }
     Ok(())
@@ -251,9 +287,8 @@ pub async fn token_for(home: &Home, node: &Node, kind: Kind) -> reqwest::Result<
     match kind {
         Kind::Session => worker(home, node).await,
         Kind::Delegation => delegated(home, node).await,
-        Kind::Principal | Kind::Role | Kind::Key | Kind::Token | Kind::Tenant => {
-            alice(home, node).await
-        }
+        Kind::Tenant => other_tenant(home, node).await,
+        Kind::Principal | Kind::Role | Kind::Key | Kind::Token => alice(home, node).await,
     }
 }
 
@@ -268,9 +303,9 @@ pub async fn run(home: impl Fn() -> Result<Home, String>) -> Result<Vec<Delay>, 
         let node = home.start().await?;
         let token = token_for(&home, &node, kind).await?;
         let wire = Wire::connect(node.ready()).await?;
-        let wire = wire.with_token(token.as_str());
+        let wire = wire.with_tenant(kind.tenant()).with_token(token.as_str());
         let ask = Subscribe {
-            tenant_id: "dev".into(),
+            tenant_id: kind.tenant().into(),
             namespace: "default".into(),
             stream: "orders".into(),
             shard: None,

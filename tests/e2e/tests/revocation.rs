@@ -195,7 +195,8 @@ async fn every_kind_of_revocation_ends_our_clients_subscription_with_revoked() {
         let home = home();
         let node = home.start().await.unwrap();
         let token = revocation::token_for(&home, &node, kind).await.unwrap();
-        let client = node.client_with(&token).await.unwrap();
+        let client = node.builder().tenant(kind.tenant()).token(token.as_str());
+        let client = client.connect().await.unwrap();
         let subscription = client.subscribe("orders").from(Start::Latest);
         let mut subscription = subscription.await.unwrap();
         revocation::revoke(&node, kind, &token).await.unwrap();

@@ -314,6 +314,8 @@ impl Run {
             let Some(GroupReply::Records(records)) = self.world.taken(ticket) else {
                 panic!("a non-blocking poll must be answered");
             };
+            // An earlier poll that was held back may have been answered meanwhile.
+            self.handle_answers();
             if records.is_empty() {
                 let idle = self.is_idle(group);
                 if idle {
