@@ -1,7 +1,7 @@
 """Records that only the write-ahead files hold survive a power cut. If a file is damaged too, other copies repair it."""
 
 from cluster.flips import flip
-from rig.cluster import USUAL
+from rig.cluster import NEVER, USUAL
 from rig.power import checkpoint, cut_power
 from rig.waiting import until
 
@@ -42,6 +42,25 @@ def test_a_single_copy_is_not_served_after_damage_until_the_operator_accepts_the
     until(lambda: str(marker) in single.log("dev"), "the broker to name the file")
     marker.unlink()
     assert until(lambda: single.attempt("read", "ledger").stdout.split(), "the stream") == records
+
+
+def test_a_single_copy_that_lost_its_tail_does_not_move_until_the_operator_accepts_the_loss(start):
+    cluster = start(3, failure_timeout=NEVER)
+    cluster.create_stream(name="ledger", replication_factor=1, consistency="Leader")
+    cluster.publish("ledger", ["kept"])
+    owner = cluster.leader("ledger")
+    target, _ = cluster.others(owner)
+    cluster.kill(owner)
+    marker = cluster.brokers[owner].segments("ledger")[0].with_name("tail.lost")
+    marker.touch()
+    cluster.start(owner)
+
+    cluster.run("shard", "move", "ledger", "--to", target)
+    until(lambda: "cause=Disk" in cluster.log(owner), "the broker to refuse to lead the move")
+    assert marker.exists() and cluster.leader("ledger") == owner
+    marker.unlink()
+    until(lambda: cluster.leader("ledger") == target, "the move")
+    assert cluster.read("ledger") == ["kept"]
 
 
 def test_a_replica_with_a_damaged_file_is_repaired_from_the_other_copies(start):

@@ -39,6 +39,41 @@ async fn a_commit_over_the_cache_quota_aborts_at_once() -> Outcome {
 }
 
 #[tokio::test]
+async fn a_commit_that_guesses_its_stamp_keeps_to_the_cache_quota() -> Outcome {
+    let (_cluster, client) = start("--cache-bytes 1KiB").await?;
+    let whole = Producer::init(&client, "whole", 60_000).await?;
+    let (first, guessed) = tokio::join!(
+        whole.put_with_guess("small", 1, 0, true),
+        whole.put_with_guess("large", 2_000, 2, true)
+    );
+    assert_eq!((first?, guessed?.is_some()), (None, true));
+
+    let parts = Producer::init(&client, "parts", 60_000).await?;
+    let mut opener = parts.clone();
+    let (opened, guessed) = tokio::join!(
+        opener.add(&["s"], None),
+        parts.put_with_guess("large", 2_000, 1, false)
+    );
+    assert_eq!((opened?, guessed?.is_some()), (None, true));
+    assert_eq!(client.cache("c")?.get("large").await?, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn commits_that_wait_for_a_rate_count_as_stored_only_once() -> Outcome {
+    let (_cluster, client) =
+        start("--publish-bytes-per-second 200KiB --storage-bytes 6MiB").await?;
+    // The three copies of these take 4.8 MB.
+    let commit = async || {
+        let txn = client.transactions().begin();
+        txn.publish("s", vec![0; 400_000])?;
+        Outcome::Ok(txn.commit().await?)
+    };
+    tokio::try_join!(commit(), commit(), commit(), commit())?;
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_commit_with_more_writes_than_its_rate_allows_takes_effect() -> Outcome {
     let (_cluster, client) = start("--publish-records-per-second 10").await?;
     let txn = client.transactions().begin();

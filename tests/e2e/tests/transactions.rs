@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use felix_client::Client;
 use felix_client::raw::transactions::{
-    ClaimsOf, KafkaFetch, KafkaListOffsets, ShardAbort, ShardProducers, Stamp, TransactionAdd,
-    TransactionAnswer, TransactionAppend, TransactionEnd, TransactionError, TransactionInit,
-    TransactionOffsets,
+    CacheWrite, ClaimsOf, KafkaFetch, KafkaListOffsets, ShardAbort, ShardProducers, Stamp,
+    TransactionAdd, TransactionAnswer, TransactionAppend, TransactionCommit, TransactionEnd,
+    TransactionError, TransactionInit, TransactionOffsets,
 };
 use felix_client::raw::{
     FetchShard, FetchStream, KafkaOffsets, List, OffsetAsk, OffsetOf, OffsetsOf, Raw,
@@ -77,7 +77,7 @@ impl Producer {
         TransactionError::from_number(answer.error)
     }
 
-    async fn add(
+    pub(crate) async fn add(
         &mut self,
         streams: &[&str],
         group: Option<&str>,
@@ -160,6 +160,44 @@ impl Producer {
             claims,
         };
         Ok(self.note(&self.raw.transaction(end).await?))
+    }
+
+    /// Puts a key into the cache `c`, with the stamp that the id will have after `records` more of its coordinator's
+    /// records. The call is a whole transaction, or else the commit of the open one.
+    pub(crate) async fn put_with_guess(
+        &self,
+        key: &str,
+        bytes: usize,
+        records: u64,
+        is_whole: bool,
+    ) -> Outcome<Option<TransactionError>> {
+        let put = CacheWrite {
+            namespace: "default".into(),
+            cache: "c".into(),
+            key: key.into(),
+            kind: CacheWrite::PUT,
+            value: vec![0; bytes].into(),
+            ttl_ms: None,
+            delta: 0,
+            condition: CacheWrite::ALWAYS,
+            version: 0,
+            incarnation: None,
+        };
+        let mut stamp = self.stamp.clone().ok_or("no stamp")?;
+        stamp.end += records;
+        let commit = TransactionCommit {
+            id: self.id.into(),
+            producer: self.producer,
+            epoch: self.epoch,
+            stamp: Some(stamp),
+            caches: List::build([put])?,
+            claims: List::default(),
+            schedules: List::default(),
+            jobs: None,
+            streams: is_whole.then(List::default),
+        };
+        let answer = self.raw.transaction(commit).await?;
+        Ok(TransactionError::from_number(answer.error))
     }
 
     async fn commit_offset(&self, tag: u64, offset: u64) -> Outcome<Option<RawError>> {

@@ -53,21 +53,22 @@ pub(crate) fn charge(
     let has_transaction =
         |core: &Coordinator| core.record(id).is_some_and(|it| it.transaction.is_some());
     let open = |records, added: &[_]| charge_opening(client, actor, id, call, records, added);
+    let is_current = |stamp: &Stamp| {
+        coordinator.with_state(|core| core.record(id).is_some_and(|it| it.stamp == *stamp))
+    };
     match call {
         Call::Init { .. } if !coordinator.with_state(has_transaction) => open(1, &[]),
         Call::Add { participants, .. } => {
             let added = participants.iter().map(|it| (it, Cost::default()));
             open(2, &Vec::from_iter(added))
         }
-        Call::End { stamp, .. } if !writes.is_empty() => {
+        Call::End { .. } if writes.is_empty() => Ok(Charged::default()),
+        Call::End { stamp, .. } if is_current(stamp) => {
             let added = coordinator.with_state(|core| namespaces(core, id, *stamp));
             let charged = added.map(|added| charge_commit(client, id, &added, writes));
             Ok(charged.unwrap_or_default())
         }
-        Call::OneRequest { stamp, .. }
-            if coordinator
-                .with_state(|core| core.record(id).is_some_and(|it| it.stamp == *stamp)) =>
-        {
+        Call::OneRequest { stamp, .. } if is_current(stamp) => {
             let batches = writes
                 .iter()
                 .filter_map(|(it, writes)| Some((it, records::cost(writes.records.as_ref()?))));
@@ -82,11 +83,11 @@ pub(crate) fn charge(
             Ok(charged)
         }
         // A repeat is refused for its stamp. But a call that guessed the next stamp must not commit uncharged.
-        Call::OneRequest { .. } => {
-            let message = "the transaction was sent before the id's previous one had ended";
+        Call::End { .. } | Call::OneRequest { .. } => {
+            let message = "the commit was sent before the id's previous call had ended";
             Ok(rejected(RejectionKind::Conflict, message.to_owned(), 0))
         }
-        Call::Init { .. } | Call::End { .. } | Call::Abort => Ok(Charged::default()),
+        Call::Init { .. } | Call::Abort => Ok(Charged::default()),
     }
 }
 
