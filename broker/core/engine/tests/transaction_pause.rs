@@ -132,6 +132,84 @@ impl World {
     }
 }
 
+/// A world whose id is free, and a commit in one request for it.
+fn one_request() -> (World, Call) {
+    let mut world = World::new();
+    let prepared = world.record().transaction.clone().unwrap().participants;
+    world.commit();
+    world.settle();
+    let call = Call::OneRequest {
+        producer: world.record().producer,
+        stamp: world.record().stamp,
+        outcome: Outcome::Commit,
+        prepared,
+    };
+    (world, call)
+}
+
+#[test]
+fn a_commit_in_one_flush_writes_what_four_would_and_keeps_a_backup_waiting() {
+    let (mut usual, call) = one_request();
+    let (mut records, mut controls) = (Vec::new(), Vec::new());
+    usual.call(call);
+    while !usual.effects.is_empty() {
+        for effect in &usual.effects {
+            match effect {
+                Effect::Write { record, .. } => records.extend(record.clone()),
+                Effect::Send(message) => controls.push(message.control),
+                Effect::Answer { .. } => {}
+            }
+        }
+        usual.step();
+    }
+
+    let (mut world, call) = one_request();
+    let (now, effects) = (world.now, &mut world.effects);
+    let steps = world
+        .core
+        .call_in_steps(now, Ticket(0), id(), call, effects);
+    let steps = steps.unwrap();
+    let [number, position] = [1, 2].map(|later| Stamp {
+        generation: Generation(1),
+        end: world.end.plus(later),
+    });
+    let record = steps.decision(number);
+    assert_eq!(records, [steps.listing.clone(), record.clone()]);
+    assert_eq!(
+        controls,
+        [steps.begin(number), steps.marker(number, position)]
+    );
+
+    world.input(Input::Pause {
+        backup: BACKUP,
+        limit_ms: LIMIT_MS,
+    });
+    assert_eq!(world.core.is_quiet(BACKUP), Some(false));
+    world.input(Input::Committed {
+        id: id(),
+        record,
+        position,
+    });
+    world.settle();
+    assert_eq!(world.core.is_quiet(BACKUP), Some(true));
+    assert_eq!(world.record(), usual.record());
+}
+
+#[test]
+fn a_commit_during_a_pause_does_not_take_one_flush() {
+    let (mut world, call) = one_request();
+    world.input(Input::Pause {
+        backup: BACKUP,
+        limit_ms: LIMIT_MS,
+    });
+    let (now, effects) = (world.now, &mut world.effects);
+    let steps = world
+        .core
+        .call_in_steps(now, Ticket(0), id(), call, effects);
+    assert!(steps.is_none());
+    assert_eq!(world.settle(), State::Open);
+}
+
 #[test]
 fn every_kind_of_decision_waits_until_its_backup_resumes() {
     let decisions: [(fn(&mut World), _); 4] = [

@@ -29,6 +29,7 @@ use crate::reader::LogReader;
 
 mod activity;
 mod ballast;
+mod chain;
 mod follow;
 mod metered;
 mod open;
@@ -44,6 +45,7 @@ mod write_ahead;
 mod writer;
 
 pub use activity::{Calls, DiskActivity};
+pub use chain::Chain;
 pub use metered::disk_with_ballast;
 use pool::{Pool, Turn};
 use queued_log::QueuedLog;
@@ -186,6 +188,18 @@ impl Journal {
     /// Blocking.
     pub fn use_write_ahead(&self, file_bytes: u64) {
         self.pool.write_ahead().begin(self.room().limit(file_bytes));
+    }
+
+    /// Begins a chain of writes to these logs, which become durable with one flush when the chain is dropped. Until
+    /// then no write to them proceeds, so do not wait for anything meanwhile. If a write fails, all of the logs are
+    /// poisoned.
+    ///
+    /// Returns `None` unless all logs are idle and use the write-ahead files, and no other chain is in progress. Busy
+    /// logs gain more by sharing their rounds.
+    #[must_use]
+    pub fn chain<'l>(&self, logs: impl IntoIterator<Item = &'l LogHandle>) -> Option<Chain<'_>> {
+        let logs = logs.into_iter().map(|log| &log.owner.queued_log);
+        Chain::begin(&self.pool, logs)
     }
 
     /// Opens and recovers a log. Blocking. A directory can have only one open log, so this waits if an earlier log in

@@ -32,8 +32,8 @@ pub use data_dir::{DataDir, DataDirRefused, Identity, LogLocation};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};
 pub use inspect::{Inspection, Verdict, inspect};
 pub use journal::{
-    Calls, Completions, DiskActivity, DiskSpace, Journal, JournalOptions, LogHandle, SyncMode,
-    Together, WriteFailure, disk_with_ballast,
+    Calls, Chain, Completions, DiskActivity, DiskSpace, Journal, JournalOptions, LogHandle,
+    SyncMode, Together, WriteFailure, disk_with_ballast,
 };
 pub use log::{
     AppendFailed, BatchFate, CompactFailed, CompactJob, CompactOptions, Compacted, Damage,

@@ -217,8 +217,7 @@ impl Log {
             let path = self.active.path(&self.shared);
             let error = DiskError::new("write", &path, &error);
             tracing::error!(%error, position, "write failed");
-            let is_final = error.is_full() || self.ticket.is_some();
-            if let Err(undo) = self.undo(file.as_ref(), &path, position, is_final) {
+            if let Err(undo) = self.undo(file.as_ref(), &path, position) {
                 tracing::error!(error = %undo, "cannot undo a failed write; the log takes no more writes");
                 self.shared.poison();
             }
@@ -233,21 +232,11 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates the bytes that a failed write left. With `is_final`, the truncation is also synced, so that a power
-    /// cut cannot bring the bytes back. That is needed if the disk was full, because the caller is told that nothing
-    /// was written. It is also needed under a ticket, because the next commit will not sync this file.
-    fn undo(
-        &self,
-        file: &dyn DiskFile,
-        path: &Path,
-        position: u64,
-        is_final: bool,
-    ) -> Result<(), DiskError> {
+    /// Truncates the bytes that a failed write left, and syncs that. Otherwise a power cut could bring them back, even
+    /// behind a later batch.
+    fn undo(&self, file: &dyn DiskFile, path: &Path, position: u64) -> Result<(), DiskError> {
         file.set_len(position)
             .map_err(|error| DiskError::new("set_len", path, &error))?;
-        if !is_final {
-            return Ok(());
-        }
         self.shared.sync(|| {
             file.sync_data()
                 .map_err(|error| DiskError::new("sync", path, &error))

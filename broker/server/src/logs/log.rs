@@ -13,7 +13,7 @@ use felix_engine::replica::{History, StartRecord};
 use felix_engine::transactions::KafkaEnds;
 use felix_engine::{Batch, CommitWhen, Input, Page, Shard, ShardOptions};
 use felix_journal::{
-    CompactFailed, CompactOptions, Compacted, Completions, Disk, DiskError, Journal, Keep,
+    Chain, CompactFailed, CompactOptions, Compacted, Completions, Disk, DiskError, Journal, Keep,
     LogHandle, LogOptions, LogReader, OpenRefused, ReadRefused, RetentionPolicy, RollFailed,
     SyncFailed, SyncMode, WriteFailure,
 };
@@ -224,6 +224,12 @@ impl Store {
                 SyncMode::Periodic { .. } | SyncMode::None => CommitWhen::Written,
             },
         })
+    }
+
+    /// See [`Journal::chain`]. Replicated logs cannot form one, because each fails over by itself.
+    pub(crate) fn chain<'l>(&self, logs: impl Iterator<Item = &'l Log>) -> Option<Chain<'_>> {
+        let handles = logs.map(|log| (!log.is_replicated()).then_some(&log.handle));
+        self.journal.chain(handles.collect::<Option<Vec<_>>>()?)
     }
 
     /// Stops tracking a shard's logs as unreplicated, and returns those that have held records since this broker

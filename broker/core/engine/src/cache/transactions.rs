@@ -69,6 +69,12 @@ impl CacheShard {
         &self.intents
     }
 
+    /// Whether this `Begin` is in the log, committed or not.
+    #[must_use]
+    pub fn has_begun(&self, begin: &Control) -> bool {
+        self.admitted.judge(begin) == Ruling::Acknowledge
+    }
+
     /// Whether compaction must keep an intent or a marker. A marker acts as its intent's tombstone. Each coordinator's
     /// newest marker is kept too, because it stores that coordinator's fence.
     #[must_use]

@@ -120,6 +120,8 @@ pub(super) struct Reservations {
     /// The records that each `Begin` reserved, by producer. An entry can be stale: a record is still reserved only if
     /// its own state names that producer.
     records: BTreeMap<ProducerId, Records>,
+    /// The end of the group log after each open transaction's `Begin`. A replayed one is committed, and has no entry.
+    begin_ends: BTreeMap<ProducerId, u64>,
 }
 
 impl Reservations {
@@ -252,6 +254,8 @@ impl Groups {
         };
         core.group_log
             .push_flushed(at, &record.encode(), &mut core.effects);
+        let begin_ends = &mut self.reservations.begin_ends;
+        begin_ends.insert(control.producer.id, core.group_log.end());
         let intents = &mut core.queue.intents;
         self.reservations
             .apply(record, &mut self.schedules, intents);
@@ -290,6 +294,12 @@ impl Groups {
         }
         let core = &mut self.core;
         core.group_log.push_flushed(at, &marker, &mut core.effects);
+        // A marker that does not wait for its `Begin` to commit may belong to a decision that is not durable either.
+        // A new job must not take an id that the transaction frees, because a crash could still undo that.
+        let begin_end = self.reservations.begin_ends.remove(&producer);
+        if begin_end.is_some_and(|end| core.committed() < end) {
+            core.queue.adds_wait_for = core.group_log.end();
+        }
         if has_jobs {
             self.schedules.fire(core);
             for group in self

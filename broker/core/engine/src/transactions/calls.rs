@@ -89,6 +89,14 @@ pub enum Input {
         /// The committed record's position, or `None` if it is certainly not in the log.
         position: Option<Stamp>,
     },
+    /// Answers [`Steps`](super::Steps) whose decision is committed.
+    Committed {
+        id: TransactionalId,
+        /// The decision.
+        record: Record,
+        /// Its position.
+        position: Stamp,
+    },
     /// Answers [`Effect::Send`].
     Sent {
         message: Message,

@@ -11,6 +11,8 @@ use super::calls::{Call, CoordinatorReply, Effect, Input, Options, Refused};
 use super::entry::{Context, Entry};
 use super::pause::Pause;
 use super::record::{Record, State, TransactionalId};
+use super::steps::Steps;
+use crate::input::Ticket;
 
 /// How many of a tenant's oldest transactional ids are searched for an unused id to evict.
 const EVICTION_SEARCH_MAX: usize = 1024;
@@ -28,6 +30,8 @@ pub struct Coordinator {
     by_age: BTreeMap<Arc<str>, BTreeSet<(TimeMs, Arc<str>)>>,
     /// The ids whose transaction is open, or still needs markers.
     unfinished: BTreeSet<TransactionalId>,
+    /// The ids whose [`Steps`] are not answered yet.
+    in_steps: BTreeSet<TransactionalId>,
     /// The newest catalogue revision that was passed to [`Self::follow_catalogue`].
     revision: Option<u64>,
     /// For each tenant, the catalogue revision below which its ids have been swept. The ids that were taken before that
@@ -55,6 +59,7 @@ impl Coordinator {
             timers: BTreeSet::new(),
             by_age: BTreeMap::new(),
             unfinished: BTreeSet::new(),
+            in_steps: BTreeSet::new(),
             revision: None,
             swept_below: BTreeMap::new(),
             pause: None,
@@ -83,7 +88,19 @@ impl Coordinator {
             _ if self.is_closed => {}
             Input::Written { id, position } => {
                 self.committed = self.committed.max(position.unwrap_or_default());
+                self.in_steps.remove(&id);
                 self.update(now, &id, effects, |entry, cx| entry.written(position, cx));
+            }
+            Input::Committed {
+                id,
+                record,
+                position,
+            } => {
+                self.committed = self.committed.max(position);
+                self.in_steps.remove(&id);
+                self.update(now, &id, effects, |it, cx| {
+                    it.committed(record, position, cx)
+                });
             }
             Input::Sent { message, delivery } => {
                 let id = message.id.clone();
@@ -109,6 +126,34 @@ impl Coordinator {
                 self.entries.values_mut().for_each(|it| it.close(effects));
             }
         }
+    }
+
+    /// Like [`Input::Call`]. But if the call opens a commit in one request, returns its steps instead of adding their
+    /// first write to `effects`. A pause allows no such steps.
+    pub fn call_in_steps(
+        &mut self,
+        now: TimeMs,
+        ticket: Ticket,
+        id: TransactionalId,
+        call: Call,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Steps> {
+        let input = Input::Call {
+            ticket,
+            id: id.clone(),
+            call,
+        };
+        self.handle(now, input, effects);
+        let entry = self.entries.get(&id).filter(|_| self.pause.is_none())?;
+        let listing = entry.listing_of(ticket)?.clone();
+        effects.pop_if(|last| matches!(last, Effect::Write { id: of, .. } if *of == id))?;
+        self.in_steps.insert(id.clone());
+        Some(Steps {
+            id,
+            listing,
+            coordinator: self.shard,
+            now,
+        })
     }
 
     /// Aborts the transactions of deleted tenants and deletes their transactional ids. `created` returns the revision
@@ -165,13 +210,18 @@ impl Coordinator {
                 entry.state() == State::Open && (!entry.is_deciding() || pause.holds(id))
             })
         };
-        Some(self.unfinished.iter().all(is_quiet))
+        Some(!self.has_steps() && self.unfinished.iter().all(is_quiet))
     }
 
     fn resume_if(&mut self, is_over: impl FnOnce(&mut Pause) -> bool, effects: &mut Vec<Effect>) {
         if let Some(pause) = self.pause.take_if(is_over) {
             pause.end(effects);
         }
+    }
+
+    /// Whether [`Steps`] are in progress. Their `Begin` may be on a participant before their listing is committed.
+    pub fn has_steps(&self) -> bool {
+        !self.in_steps.is_empty()
     }
 
     /// Whether the coordinator has stopped.

@@ -159,6 +159,23 @@ impl Entry {
         self.send_begins(cx);
     }
 
+    /// The record that is being written, if it opens this call's commit in one request.
+    pub(super) fn listing_of(&self, ticket: Ticket) -> Option<&Record> {
+        self.active.as_ref().filter(|it| it.ticket == ticket)?;
+        let record = self.writing.as_deref()?.as_ref()?;
+        (record.transaction.as_ref()?.is_one_request).then_some(record)
+    }
+
+    /// Skips from the write of a listing to its committed decision.
+    pub(super) fn committed(&mut self, decision: Record, position: Stamp, cx: &mut Context<'_>) {
+        self.writing = Some(Box::new(Some(decision)));
+        if let Some(active) = &mut self.active {
+            active.goal = Goal::Finish;
+            active.awaited.clear();
+        }
+        self.written(Some(position), cx);
+    }
+
     /// Makes a committed record the id's current record. If its transaction is decided, sends the markers.
     pub(super) fn adopt(&mut self, record: Option<Record>, cx: &mut Context<'_>) {
         let was_open = self.state() == State::Open;

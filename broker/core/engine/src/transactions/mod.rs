@@ -15,6 +15,7 @@ mod gate;
 mod pause;
 mod plan;
 mod record;
+mod steps;
 mod table;
 mod visibility;
 
@@ -28,5 +29,6 @@ pub use self::gate::{Gate, OpenTransaction, Ruling, Writer};
 pub use self::record::{
     BadRecord, Participant, ParticipantKind, Record, State, Transaction, TransactionalId,
 };
+pub use self::steps::Steps;
 pub use self::table::TransactionTable;
 pub use self::visibility::{KafkaEnds, Visibility};

@@ -67,6 +67,21 @@ fn an_id_lives_as_long_as_its_job_and_then_for_keep() {
 }
 
 #[test]
+fn an_id_that_a_commit_in_one_flush_frees_is_taken_only_after_that_flush() {
+    let mut world = queue();
+    world.add(vec![job("a")]);
+    let cancel = vec![write(JobWriteAction::Cancel(named("a")))];
+    world.control_all(control(BEGIN, 1, 1), Acks::new(), Vec::new(), cancel);
+    let marker = control(Step::Marker(Outcome::Commit), 1, 2);
+    world.control_all(marker, Acks::new(), Vec::new(), Vec::new());
+    let add = world.ask(add_request(2, 1, vec![job("a")]));
+    while world.report() {}
+    assert_eq!(world.tail, 1);
+    world.settle();
+    assert!(world.taken(add).is_some() && world.tail == 2);
+}
+
+#[test]
 fn nothing_is_forgotten_or_removed_while_forgetting_is_held() {
     let mut world = queue();
     world.add(vec![job("a")]);

@@ -191,7 +191,7 @@ impl SimDisk {
         inner.read_faults.clear();
     }
 
-    /// Makes every read of a file fail, until [`SimDisk::heal`].
+    /// Makes every read of a file or a directory fail, until [`SimDisk::heal`].
     pub fn fail_reads(&self, path: &Path) {
         self.guard().read_faults.push(path.to_path_buf());
     }
@@ -302,7 +302,7 @@ impl SimDisk {
             return Err(io::Error::other("the machine has stopped"));
         }
         if !kind.changes() {
-            if kind == CallKind::Read && inner.read_faults.iter().any(|bad| bad == path) {
+            if kind != CallKind::Open && inner.read_faults.iter().any(|bad| bad == path) {
                 return Err(io_error());
             }
             return Ok((inner, None));

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
 use super::JournalOptions;
+use super::chain::Held;
 use super::metered::MeteredDisk;
 use super::open::OpenDirs;
 use super::queue::{Agenda, Queue, Worker};
@@ -28,6 +29,7 @@ pub(super) struct Pool {
     writes: Queue<Turn>,
     rounds: Rounds,
     write_ahead: WriteAhead,
+    has_chain: AtomicBool,
     writers: Mutex<Writers>,
     /// The number of threads that are waiting for a flush.
     flushing: AtomicUsize,
@@ -58,6 +60,8 @@ pub(super) enum Turn {
     Round,
     /// Sync a log whose round has failed.
     Flush(Arc<QueuedLog>),
+    /// Store the writes of a chain.
+    Chain(Held),
 }
 
 /// Background work that need not delay a writer thread.
@@ -92,6 +96,7 @@ impl Pool {
         });
         let pool = Arc::new(Self {
             write_ahead: WriteAhead::recover(Arc::clone(&disk) as _, root),
+            has_chain: AtomicBool::new(false),
             rounds: Rounds::default(),
             files: OpenFiles::new(disk, options.open_files),
             awake_left: AtomicUsize::new(options.awake_logs),
@@ -127,6 +132,20 @@ impl Pool {
 
     pub(super) fn write_ahead(&self) -> &WriteAhead {
         &self.write_ahead
+    }
+
+    /// Whether a write-ahead file should take entries now. It does not grow on a disk that is filling up.
+    pub(super) fn may_write_ahead(&self) -> bool {
+        self.write_ahead.is_ready() && !self.room.is_low()
+    }
+
+    /// Returns `false` if another chain is in progress.
+    pub(super) fn begin_chain(&self) -> bool {
+        !self.has_chain.swap(true, Ordering::AcqRel)
+    }
+
+    pub(super) fn end_chain(&self) {
+        self.has_chain.store(false, Ordering::Release);
     }
 
     /// Takes one of the limited slots for logs that keep their files open between writes. Returns `false` if none is
@@ -228,6 +247,10 @@ impl Pool {
                 None
             }
             Turn::Flush(log) => log.commit_alone(self).then_some(Turn::Write(log)),
+            Turn::Chain(held) => {
+                held.run(self);
+                None
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! One log of a journal, with its inbox of queued batches.
 
+mod hold;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::ControlFlow;
@@ -10,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use felix_model::Offset;
 use felix_model::transaction::needs_flush;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use super::open::Claim;
 use super::pool::{Chore, Pool};
@@ -28,6 +30,8 @@ use crate::write_ahead::{Entry, Unreadable, Unreplayed};
 /// whichever thread writes them.
 pub(super) struct QueuedLog {
     inbox: Mutex<Inbox>,
+    /// Notified when a chain releases the log.
+    released: Condvar,
     writer: Mutex<Writer>,
     pub(super) sync: SyncMode,
     flush_planned: AtomicBool,
@@ -44,6 +48,8 @@ struct Inbox {
     batches: VecDeque<Bytes>,
     /// Whether the log is in the writers' queue, is being written, or waits for a round.
     queued: bool,
+    /// Whether only a chain may take the batches.
+    is_held: bool,
     closed: bool,
 }
 
@@ -91,6 +97,7 @@ impl QueuedLog {
     ) -> Self {
         Self {
             inbox: Mutex::default(),
+            released: Condvar::new(),
             writer: Mutex::new(Writer::new(log, completions)),
             sync,
             flush_planned: AtomicBool::new(false),
@@ -164,6 +171,9 @@ impl QueuedLog {
     /// Takes the batches for the next write from the inbox.
     fn take(&self) -> Vec<Bytes> {
         let mut inbox = self.inbox();
+        if inbox.is_held {
+            return Vec::new();
+        }
         let mut bytes = 0;
         let fitting = inbox
             .batches
@@ -248,7 +258,7 @@ impl QueuedLog {
     }
 
     /// Schedules the background work that follows a write.
-    fn plan_chores(self: &Arc<Self>, writer: &mut Writer, pool: &Arc<Pool>) {
+    pub(super) fn plan_chores(self: &Arc<Self>, writer: &mut Writer, pool: &Arc<Pool>) {
         if !self.rest_planned.load(Ordering::Acquire) && !pool.try_stay_awake() {
             return writer.rest();
         }
@@ -415,6 +425,7 @@ impl QueuedLog {
 
     /// Writes and syncs the queued batches.
     pub(super) fn flush(self: &Arc<Self>, pool: &Arc<Pool>) -> Result<Offset, SyncFailed> {
+        drop(self.inbox_after_chain());
         let mut writer = self.writer();
         self.drain(&mut writer, pool);
         let result = writer.log.sync_records();
@@ -424,7 +435,7 @@ impl QueuedLog {
 
     /// Writes and syncs the queued batches, and refuses further ones.
     pub(super) fn close(self: &Arc<Self>, pool: &Arc<Pool>) -> Result<(), SyncFailed> {
-        self.inbox().closed = true;
+        self.inbox_after_chain().closed = true;
         // Taking the write lock waits for running background work and keeps new work from starting. It also makes a
         // second `close` wait for the first. That matters because the second caller may reopen the directory as soon as
         // its call returns.
@@ -481,7 +492,7 @@ impl QueuedLog {
         self.inbox.lock()
     }
 
-    fn writer(&self) -> MutexGuard<'_, Writer> {
+    pub(super) fn writer(&self) -> MutexGuard<'_, Writer> {
         // The writer stays usable after a panic during an append. Such a panic leaves only unreported bytes past the
         // log's end, and the next append overwrites them.
         self.writer.lock()
@@ -490,10 +501,8 @@ impl QueuedLog {
 
 const IDLE: Duration = Duration::from_millis(limits::IDLE_CLOSE_MS);
 
-/// Whether these batches should go through the write-ahead files. Those do not grow on a disk that is filling up.
+/// Whether these batches should go through the write-ahead files.
 fn may_share_flush(group: &[Bytes], pool: &Pool) -> bool {
     let bytes: u64 = group.iter().map(|batch| batch.len() as u64).sum();
-    bytes <= limits::WRITE_AHEAD_ENTRY_BYTES_MAX
-        && pool.write_ahead().is_ready()
-        && !pool.room().is_low()
+    bytes <= limits::WRITE_AHEAD_ENTRY_BYTES_MAX && pool.may_write_ahead()
 }

@@ -193,6 +193,7 @@ impl WriteAhead {
             .flat_map(|it| std::mem::take(&mut it.logs));
         let failed = logs.filter_map(|(_, log)| log.upgrade()?.checkpoint());
         let failed: Vec<_> = failed.collect();
+        // Keep this lock while the files are emptied, because a replay writes to them.
         let mut unreplayed = self.unreplayed.lock();
         unreplayed.extend(failed);
         write_ahead::replay(
@@ -201,7 +202,6 @@ impl WriteAhead {
             &mut unreplayed,
             Unreadable::Retry,
         )?;
-        drop(unreplayed);
         let empty = |retired: &mut Retired| {
             let file = match retired.full.take() {
                 Some(file) => file.reuse()?,

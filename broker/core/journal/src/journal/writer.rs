@@ -105,6 +105,21 @@ impl Writer {
         }
     }
 
+    /// Whether the next batches will be accepted, and may become an entry.
+    pub(super) fn can_write_ahead(&self) -> bool {
+        self.log.ticket().is_some() && !self.rewinding && !self.log.is_poisoned()
+    }
+
+    /// Reports the writes of a chain, which are durable unless the log is poisoned.
+    pub(super) fn report_chain(&mut self) {
+        let result = self.log.written_ahead(self.log.end());
+        self.completions.written(self.log.durable_end());
+        self.completions.flushed(self.log.durable_end());
+        if result.is_err() {
+            self.poisoned();
+        }
+    }
+
     /// The log with its ticket, if it holds one.
     pub(super) fn unreplayed(&self) -> Option<Unreplayed> {
         Some(Unreplayed {

@@ -10,11 +10,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use felix_model::Offset;
 
 use super::{Damage, DamageKind, Log, OpenRefused, SyncFailed, read_mark};
 use crate::disk::{Disk, DiskError, Entry, IoContext};
-use crate::durable;
+use crate::{durable, write_ahead};
 
 const PREFIX: &str = "ticket.";
 const LOST: &str = "tail.lost";
@@ -120,6 +121,22 @@ impl Log {
     /// The length of the newest segment.
     pub(crate) fn position(&self) -> u64 {
         self.active.bytes()
+    }
+
+    /// The entry for batches that are not appended yet. `None` if a replay could not restore them.
+    pub(crate) fn entry_before_append(&self, batches: Vec<Bytes>) -> Option<write_ahead::Entry> {
+        let fits = self.fitting(&self.check(&batches).ok()?) == batches.len();
+        let is_durable = self.durable_end() == self.end() && !self.is_poisoned();
+        Some(write_ahead::Entry {
+            ticket: self.ticket.filter(|_| fits && is_durable)?.number,
+            position: self.position(),
+            batches,
+        })
+    }
+
+    /// Makes the log refuse all further writes.
+    pub(crate) fn poison(&self) {
+        self.shared.poison();
     }
 
     /// Takes a ticket for a log that has none, and has just been synced. If that fails, the log goes on without one.

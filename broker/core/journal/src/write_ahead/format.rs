@@ -10,6 +10,8 @@
 //! The salt is random, and changes whenever the file is used again. So neither an old round nor a record's value can
 //! pass for a round.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use felix_model::codec::{self, Cursor, Envelope, Field, layout};
 
@@ -93,16 +95,17 @@ pub(super) struct Contents {
 }
 
 /// Reads a file. A round is written only after the one before it is flushed, so a crash can tear only the last. A bad
-/// round with a good one after it is damage.
-pub(super) fn parse(file: &Bytes) -> Contents {
+/// round with a good one after it is damage. Also returns the place of the last intact round.
+pub(super) fn parse(file: &Bytes) -> (Contents, Option<Range<usize>>) {
     let header = file.get(..HEADER_BYTES).and_then(|it| FILE.decode(it));
     let Some(Header { salt }) = header else {
-        return Contents::default();
+        return Default::default();
     };
     let mut contents = Contents {
         entries: Vec::new(),
         is_whole: true,
     };
+    let mut last_round = None;
     let salt: [u8; 8] = codec::encode_array(&salt);
     let finder = memchr::memmem::Finder::new(&salt);
     let mut rest = file.slice(HEADER_BYTES..);
@@ -113,13 +116,15 @@ pub(super) fn parse(file: &Bytes) -> Contents {
         if let Some((length, entries)) = parse_round(&rest) {
             contents.entries.extend(entries);
             contents.is_whole = !has_skipped;
+            let start = file.len() - rest.len();
+            last_round = Some(start..start + length);
             rest = rest.slice(length..);
         } else {
             has_skipped = true;
             rest = rest.slice(salt.len()..);
         }
     }
-    contents
+    (contents, last_round)
 }
 
 /// Returns the length and the entries of the round at the start of `bytes`.
@@ -162,7 +167,7 @@ mod tests {
     }
 
     fn read(file: &[u8]) -> Contents {
-        parse(&Bytes::copy_from_slice(file))
+        parse(&Bytes::copy_from_slice(file)).0
     }
 
     fn whole(tickets: &[u64]) -> Contents {

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
 use super::format::{self, Entry};
 use crate::data_dir::{CACHES, STREAMS};
 use crate::disk::{Disk, DiskError, IoContext};
@@ -105,7 +107,11 @@ impl Stored {
                 }
                 read => read?,
             };
-            let contents = format::parse(&bytes.unwrap_or_default().into());
+            let bytes = Bytes::from(bytes.unwrap_or_default());
+            let (contents, last_round) = format::parse(&bytes);
+            if let Some(round) = last_round {
+                flush_again(disk, &path, &bytes.slice(round.clone()), round.start)?;
+            }
             if !contents.is_whole {
                 stored.damaged = Some(path);
             }
@@ -118,6 +124,15 @@ impl Stored {
         }
         Ok(stored)
     }
+}
+
+/// Makes a round durable whose flush failed or never came. Otherwise a power cut during the replay could leave a chain
+/// in only some of its logs.
+fn flush_again(disk: &dyn Disk, path: &Path, round: &[u8], at: usize) -> Result<(), DiskError> {
+    let file = disk.open(path).doing("open", path)?;
+    let written = file.write_at(&[IoSlice::new(round)], at as u64);
+    written.doing("write", path)?;
+    file.sync_data().doing("sync", path)
 }
 
 impl Unreplayed {

@@ -6,6 +6,7 @@
     reason = "a test may panic"
 )]
 
+mod chains;
 mod model;
 mod simulation;
 
@@ -15,8 +16,8 @@ use std::sync::{Arc, Barrier, mpsc};
 use felix_journal::disk::{CallKind, Fault};
 use felix_journal::limits::WRITE_AHEAD_ENTRY_BYTES_MAX;
 use felix_journal::{
-    DamageKind, Disk, Journal, JournalOptions, Log, LogHandle, LogOptions, OpenRefused, SimDisk,
-    SyncMode, Verdict, WriteFailure, inspect, repair, replica,
+    Chain, DamageKind, Disk, Journal, JournalOptions, Log, LogHandle, LogOptions, OpenRefused,
+    SimDisk, SyncMode, Verdict, WriteFailure, inspect, repair, replica,
 };
 use felix_model::Offset;
 
@@ -75,6 +76,14 @@ impl OpenLog {
         self.handle.write(batch(offset, 1), Offset(offset + 1));
         self.events.wait(|it| *it == Event::Flushed(offset + 1));
     }
+}
+
+/// Begins a chain as soon as the logs are idle. `None` if one of them holds no ticket, or the files are not ready.
+fn chain<'a>(journal: &'a Journal, logs: &[OpenLog]) -> Option<Chain<'a>> {
+    (0..1000).find_map(|_| {
+        std::thread::yield_now();
+        journal.chain(logs.iter().map(|log| &log.handle))
+    })
 }
 
 fn tickets(disk: &SimDisk, shard: usize) -> Vec<PathBuf> {
@@ -163,6 +172,22 @@ fn a_group_log_is_replayed_while_its_shard_has_no_data_log() {
     drop(start(&disk, 1 << 20));
     let (log, _) = Log::open(Arc::new(disk), &group, OPTIONS).unwrap();
     assert_eq!(values(&log.reader(), Offset(0)), expected(0..5));
+}
+
+#[test]
+fn the_files_keep_their_entries_while_a_directory_cannot_be_listed() {
+    let disk = SimDisk::new(1);
+    let journal = start(&disk, 1 << 20);
+    let _log = OpenLog::busy(&journal, 0);
+
+    let disk = after_power_cut(&disk, 1);
+    disk.fail_reads(dir(0).parent().unwrap());
+    let journal = start(&disk, 1 << 20);
+    OpenLog::busy(&journal, 1).handle.close().unwrap();
+    drop(journal);
+    disk.heal();
+    assert!(holds(&disk, "record-4"));
+    assert_survives_power_cuts(&disk, 5);
 }
 
 #[test]

@@ -1,13 +1,14 @@
 //! Says what the simulation's logs may hold after a crash, and checks a disk against that.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use felix_journal::disk::Fault;
 use felix_journal::{Log, SimDisk, replica};
 
-use super::simulation::Twin;
-use super::{FILES, OPTIONS, after_power_cut, dir, has_lost_its_tail, recover, tickets};
+use super::simulation::{Twin, is_write_ahead_file};
+use super::{FILES, OPTIONS, dir, has_lost_its_tail, recover, tickets};
 use crate::common::{Dice, values};
 
 pub(super) const LOGS: usize = 3;
@@ -41,38 +42,66 @@ impl State {
 pub(super) struct Expected {
     pub(super) now: State,
     pub(super) earlier: Vec<State>,
+    /// The offsets that the log gets in each step of the chain in progress.
+    pub(super) steps: Vec<Range<u64>>,
 }
 
-/// Cuts the power to a copy of the disk, sometimes again during its recovery, and checks every log.
+/// Cuts the power to a copy of the disk, or kills its journal. May cut the power during the recovery too, and then
+/// checks every log.
 pub(super) fn check_power_cut(
     disk: &SimDisk,
     expected: &[Expected; LOGS],
     dice: &mut Dice,
     twin: Twin,
 ) -> Result<(), String> {
-    let disk = after_power_cut(disk, dice.below(u64::MAX));
-    let is_damaged = dice.below(4) == 0 && damage(&disk, dice);
+    let (disk, is_killed) = (disk.fork(), dice.below(4) == 0);
+    match is_killed {
+        true => disk.kill(),
+        false => disk.power_cut(dice.below(u64::MAX)),
+    }
+    let is_damaged = !is_killed && dice.below(4) == 0 && damage(&disk, dice);
+    if twin == Twin::ReplayedRoundNotFlushed {
+        disk.ignore_syncs(is_write_ahead_file);
+    }
     if twin == Twin::NoReplay {
         for ticket in (0..LOGS).flat_map(|shard| tickets(&disk, shard)) {
             felix_journal::durable::unlink(&disk, &ticket).unwrap();
         }
     }
-    if dice.below(4) == 0 {
-        disk.fail(disk.calls() + dice.below(12), Fault::Crash);
+    if is_killed || dice.below(4) == 0 {
+        disk.fail(disk.calls() + dice.below(20), Fault::Crash);
         drop(recover(&disk));
         disk.power_cut(dice.below(u64::MAX));
     }
     drop(recover(&disk));
+    let mut ends = Vec::new();
     for (shard, expected) in expected.iter().enumerate() {
         if twin == Twin::DamageTakenForTear {
             replica::accept_lost_tail(&disk, &dir(shard)).unwrap();
         }
         replica::finish_replacement(&disk, &dir(shard)).unwrap();
         match Log::open(Arc::new(disk.clone()), &dir(shard), OPTIONS) {
-            Ok((log, _)) => check(&log, expected)?,
+            Ok((log, _)) => ends.push(check(&log, expected).map(|()| log.end().0)?),
             Err(refused) if is_damaged && has_lost_its_tail(&refused) => {}
             Err(refused) => return Err(refused.to_string()),
         }
+    }
+    match is_damaged {
+        true => Ok(()),
+        false => check_steps(&ends, expected),
+    }
+}
+
+/// Checks that no log has a part of a step unless all earlier steps are whole.
+fn check_steps(ends: &[u64], expected: &[Expected; LOGS]) -> Result<(), String> {
+    let mut is_whole_so_far = true;
+    for step in 0..expected[0].steps.len() {
+        let parts = expected.iter().map(|it| &it.steps[step]).zip(ends);
+        let mut parts = parts.filter(|(part, _)| !part.is_empty());
+        if !is_whole_so_far && parts.clone().any(|(part, end)| *end > part.start) {
+            return Err(format!("step {step} is early at {ends:?} in {expected:?}"));
+        }
+        is_whole_so_far &= parts.all(|(part, end)| *end >= part.end);
     }
     Ok(())
 }

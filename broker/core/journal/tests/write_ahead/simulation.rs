@@ -3,16 +3,17 @@
 //! A seed chooses the steps and the faults. The journal's own threads run, so their order may vary.
 //! `FELIX_WRITE_AHEAD_SEEDS` sets the number of seeds.
 
+use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use felix_journal::disk::{CallKind, Fault};
-use felix_journal::{Disk, Journal, SimDisk, WriteFailure, durable, repair, replica};
+use felix_journal::{Chain, Disk, Journal, SimDisk, WriteFailure, durable, repair, replica};
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, patch};
 
 use super::model::{Expected, LOGS, State, check_power_cut};
-use super::{FILES, OpenLog, dir, start, tickets};
+use super::{FILES, OpenLog, chain, dir, start, tickets};
 use crate::common::Dice;
 use crate::common::events::Event;
 
@@ -28,6 +29,9 @@ pub(super) enum Twin {
     FailedWriteNotUndone,
     NoReplay,
     DamageTakenForTear,
+    ChainWrittenLikeOtherBatches,
+    ChainNotFlushedInTurn,
+    ReplayedRoundNotFlushed,
 }
 
 /// The state that the steps share with the disk's hook.
@@ -43,9 +47,9 @@ struct World {
     journal: Journal,
     disk: SimDisk,
     checker: Arc<Mutex<Checker>>,
-    dice: Dice,
+    dice: RefCell<Dice>,
     twin: Twin,
-    written: u64,
+    written: Cell<u64>,
 }
 
 const FILE_BYTES: u64 = 3_000;
@@ -65,9 +69,9 @@ impl World {
             journal,
             disk,
             checker: Arc::new(Mutex::new(checker)),
-            dice: Dice::new(seed),
+            dice: Dice::new(seed).into(),
             twin,
-            written: 0,
+            written: Cell::new(0),
         };
         world.logs = (0..LOGS).map(|shard| world.open(shard)).collect();
         world.watch();
@@ -88,6 +92,10 @@ impl World {
                 checker.violation = checked.err().map(|why| format!("before {call:?}: {why}"));
             }
         })));
+    }
+
+    fn below(&self, end: u64) -> u64 {
+        self.dice.borrow_mut().below(end)
     }
 
     fn expect(&self, shard: usize, change: impl FnOnce(&mut Expected)) {
@@ -113,12 +121,22 @@ impl World {
         log
     }
 
+    fn close(&self, shard: usize) {
+        let _ = self.logs[shard].handle.close();
+        // The twin's old ticket would keep the log from opening.
+        if self.twin == Twin::TicketKeptThroughRemoval {
+            for ticket in tickets(&self.disk, shard) {
+                durable::unlink(&self.disk, &ticket).unwrap();
+            }
+        }
+    }
+
     fn step(&mut self) {
-        let shard = self.dice.below(LOGS as u64) as usize;
+        let shard = self.below(LOGS as u64) as usize;
         let end = self.logs[shard].handle.reader().end().0;
         let start = self.logs[shard].handle.reader().start().0;
-        let offset = start + self.dice.below(end - start + 1);
-        match self.dice.below(30) {
+        let offset = start + self.below(end - start + 1);
+        match self.below(30) {
             0 => self.truncate(shard, offset),
             1 => self.purge(shard, offset),
             2 => self.while_closed(shard, State::default(), |disk, dir| {
@@ -131,10 +149,10 @@ impl World {
             4 => self.restart(),
             5..10 => {
                 let kinds = [CallKind::Write, CallKind::Sync, CallKind::SyncDir];
-                match self.dice.below(4) as usize {
+                match self.below(4) as usize {
                     3 => self
                         .disk
-                        .fail(self.disk.calls() + self.dice.below(20), Fault::Io),
+                        .fail(self.disk.calls() + self.below(20), Fault::Io),
                     kind => self.disk.fail_next(kinds[kind], Fault::Io),
                 }
                 self.write();
@@ -146,16 +164,26 @@ impl World {
     /// Writes to every log at once, and waits for the answers.
     fn write(&mut self) {
         let seen: Vec<_> = self.logs.iter().map(|log| log.events.all().len()).collect();
-        let ends: Vec<_> = (0..LOGS).map(|shard| self.submit(shard)).collect();
+        let mut ends: Vec<_> = self
+            .logs
+            .iter()
+            .map(|it| it.handle.reader().end().0)
+            .collect();
+        if self.below(2) == 0 || !self.submit_chain(&mut ends) {
+            for (shard, end) in ends.iter_mut().enumerate() {
+                *end = self.submit(shard, *end);
+            }
+        }
         let answers: Vec<_> = (0..LOGS)
             .map(|shard| self.await_answer(shard, seen[shard], ends[shard]))
             .collect();
         self.disk.heal();
+        break_flushes(&self.disk, self.twin);
         for (shard, answer) in answers.into_iter().enumerate() {
             // A flush waits for whatever the log still does after its answer, and reports if that failed.
             let is_refused = matches!(answer, Event::Failed(_, WriteFailure::Io));
             if self.logs[shard].handle.flush().is_err() {
-                let _ = self.logs[shard].handle.close();
+                self.close(shard);
                 self.logs[shard] = self.open(shard);
             } else if let (true, Event::Failed(from, _)) = (is_refused, answer) {
                 self.expect(shard, |it| {
@@ -164,18 +192,45 @@ impl World {
                 });
             }
         }
+        (0..LOGS).for_each(|shard| self.expect(shard, |it| it.steps.clear()));
+    }
+
+    /// Queues four steps, in which the first log takes turns with the others, as a coordinator does with its
+    /// participants. Returns `false` if the logs cannot form a chain.
+    fn submit_chain(&self, ends: &mut [u64]) -> bool {
+        let Some(chain) = chain(&self.journal, &self.logs) else {
+            return false;
+        };
+        let mut chain = Some(chain).filter(|_| self.twin != Twin::ChainWrittenLikeOtherBatches);
+        if self.twin == Twin::ChainNotFlushedInTurn {
+            self.disk.ignore_syncs(is_segment);
+        }
+        let mut steps = Vec::new();
+        for step in 0..4 {
+            for (shard, end) in ends.iter_mut().enumerate() {
+                let base = *end;
+                if (shard == 0) == (step % 2 == 0) {
+                    *end = self.submit(shard, base);
+                }
+                steps.push((shard, base..*end));
+            }
+            chain.iter_mut().for_each(Chain::end_step);
+        }
+        let expected = &mut self.checker.lock().unwrap().expected;
+        for (shard, part) in steps {
+            expected[shard].steps.push(part);
+        }
+        true
     }
 
     /// Queues a few batches of one record each, and returns their end. Most have the same length, so that one that
     /// comes back fits where it was.
-    fn submit(&mut self, shard: usize) -> u64 {
-        let base = self.logs[shard].handle.reader().end().0;
-        let end = base + 1 + self.dice.below(3);
+    fn submit(&self, shard: usize, base: u64) -> u64 {
+        let end = base + 1 + self.below(3);
         for offset in base..end {
-            self.written += 1;
-            let value = format!("{:04}", self.written);
-            let padded =
-                value.clone() + &"x".repeat([20, 20, 20, 600][self.dice.below(4) as usize]);
+            self.written.set(self.written.get() + 1);
+            let value = format!("{:04}", self.written.get());
+            let padded = value.clone() + &"x".repeat([20, 20, 20, 600][self.below(4) as usize]);
             self.expect(shard, |it| it.now.values.push(value));
             let mut builder = BatchBuilder::new(BatchOptions::default());
             builder.push(0, None, Some(padded.as_bytes()), &[]).unwrap();
@@ -233,7 +288,7 @@ impl World {
         if self.twin == Twin::TicketReturnedBeforeFlush {
             self.disk.ignore_syncs(is_segment);
         }
-        let _ = self.logs[shard].handle.close();
+        self.close(shard);
         break_flushes(&self.disk, self.twin);
         self.expect(shard, |it| {
             it.earlier.push(std::mem::replace(&mut it.now, state))
@@ -252,15 +307,19 @@ impl World {
     fn restart(&mut self) {
         self.disk.set_hook(None);
         self.disk = self.disk.fork();
-        match self.dice.below(2) {
+        match self.below(2) {
             0 => self.disk.kill(),
-            _ => self.disk.power_cut(self.dice.below(u64::MAX)),
+            _ => self.disk.power_cut(self.below(u64::MAX)),
         }
         self.watch();
         self.logs.clear();
         self.journal = start(&self.disk, FILE_BYTES);
         self.logs = (0..LOGS).map(|shard| self.open(shard)).collect();
     }
+}
+
+pub(super) fn is_write_ahead_file(path: &Path) -> bool {
+    FILES.iter().any(|file| path == Path::new(file))
 }
 
 fn is_segment(path: &Path) -> bool {
@@ -274,7 +333,7 @@ fn break_flushes(disk: &SimDisk, twin: Twin) {
             .is_some_and(|it| it.starts_with(prefix))
     };
     disk.ignore_syncs(move |path| {
-        (twin == Twin::RoundNotFlushed && FILES.iter().any(|file| path == Path::new(file)))
+        (twin == Twin::RoundNotFlushed && is_write_ahead_file(path))
             || (twin == Twin::CheckpointNotFlushed && is_segment(path) && is_on("journal-chores"))
             || (twin == Twin::TicketNotFlushed && path.ends_with("data") && is_on("journal-"))
     });
@@ -314,6 +373,9 @@ fn each_broken_rule_is_caught() {
         Twin::FailedWriteNotUndone,
         Twin::NoReplay,
         Twin::DamageTakenForTear,
+        Twin::ChainWrittenLikeOtherBatches,
+        Twin::ChainNotFlushedInTurn,
+        Twin::ReplayedRoundNotFlushed,
     ] {
         let caught = (0..300).find_map(|seed| run(seed, twin).err());
         assert!(caught.is_some(), "{twin:?}");

@@ -294,6 +294,11 @@ impl CacheActor {
         });
     }
 
+    /// See [`CacheShard::has_begun`].
+    pub(crate) fn has_begun(&self, begin: &Control) -> bool {
+        self.lock().core.has_begun(begin)
+    }
+
     /// The transactions whose `Begin` is committed and whose marker is not.
     pub(crate) fn open_transactions(&self) -> Vec<OpenTransaction> {
         let cache = self.lock();

@@ -10,7 +10,7 @@ use felix_engine::groups::{
     LiveRecords, Moment, NewSchedule, Pointer, Retained, ScheduleId, ShareMessage, Ticket, Totals,
 };
 use felix_engine::groups::{EndedAttempt, QueueCounts};
-use felix_engine::transactions::{Gate, OpenTransaction};
+use felix_engine::transactions::{Gate, OpenTransaction, Ruling};
 use felix_engine::{AppendRefused, Appended, Draft, ReaderEnd, SubscribeRefused};
 use felix_model::Offset;
 use felix_model::transaction::Control;
@@ -41,6 +41,18 @@ pub(crate) struct GroupWrites {
     pub(crate) acks: Acks,
     pub(crate) schedules: Vec<NewSchedule>,
     pub(crate) jobs: Vec<JobWrite>,
+}
+
+impl GroupWrites {
+    fn with(self, control: Control) -> Input {
+        Input::Control {
+            ticket: next_ticket(),
+            control,
+            acks: self.acks,
+            schedules: self.schedules,
+            jobs: self.jobs,
+        }
+    }
 }
 
 pub(crate) struct ShardGroups {
@@ -320,14 +332,13 @@ impl GroupsActor {
 
     /// Carries out a transaction's `Begin` or marker. `reply` may be called before this returns.
     pub(crate) fn control(self: &Arc<Self>, control: Control, writes: GroupWrites, reply: Reply) {
-        let input = Input::Control {
-            ticket: next_ticket(),
-            control,
-            acks: writes.acks,
-            schedules: writes.schedules,
-            jobs: writes.jobs,
-        };
-        self.request((input, Some(reply)));
+        self.request((writes.with(control), Some(reply)));
+    }
+
+    /// Carries out a `Begin` or a marker before it returns. Returns whether it is in the group log, committed or not.
+    pub(crate) fn control_now(self: &Arc<Self>, control: Control, writes: GroupWrites) -> bool {
+        self.request_now(writes.with(control));
+        self.lock().core.gate().judge(&control) == Ruling::Acknowledge
     }
 
     /// The transactions that have begun here and have no marker yet.

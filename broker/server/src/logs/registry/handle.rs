@@ -86,6 +86,13 @@ pub(crate) struct Admission<T> {
     pub(crate) token: TaskTrackerToken,
 }
 
+impl<T> Admission<T> {
+    /// A closure that calls this keeps the whole admission, whereas one that names the field would keep only the actor.
+    pub(crate) const fn actor(&self) -> &Arc<T> {
+        &self.actor
+    }
+}
+
 impl<S: Spec> Handle<S> {
     pub(in crate::logs) fn new(spec: S) -> Arc<Self> {
         Arc::new(Self {

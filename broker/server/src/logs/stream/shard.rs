@@ -377,6 +377,21 @@ impl StreamActor {
         });
     }
 
+    /// Appends a batch before it returns. Returns the batch's end, or `None` if it is refused or a repeat.
+    pub(crate) fn append_now(self: &Arc<Self>, batch: Draft, done: Completion) -> Option<Offset> {
+        let request = Request::Append {
+            batch,
+            expected: None,
+            producer: None,
+            reply: Reply::Committed(done),
+        };
+        self.with(|stream, io| {
+            let before = stream.core.end();
+            stream.handle(driver::Input::Request(request), io);
+            Some(stream.core.end()).filter(|end| *end > before)
+        })
+    }
+
     /// The offset after the last record that readers can see.
     pub(crate) fn visible_end(&self) -> Offset {
         self.lock().core.visible_end()

@@ -1,5 +1,6 @@
 //! Runs the coordinators of transactions on the internal stream `_transactions`.
 
+pub(crate) mod one_flush;
 pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;
@@ -61,6 +62,20 @@ pub(crate) struct Writes {
     pub(crate) jobs: Vec<JobWrite>,
     /// The principal that adds the schedules and writes the jobs.
     pub(crate) owner: Option<Arc<str>>,
+}
+
+impl Writes {
+    /// The size of the records, keys and values.
+    pub(crate) fn bytes(&self) -> usize {
+        let caches = self
+            .caches
+            .iter()
+            .flat_map(|it| [it.key.bytes(), &it.value]);
+        let schedules = self.schedules.iter().map(|it| &it.value);
+        let jobs = self.jobs.iter().map(|it| &it.job.value);
+        let all = caches.chain(schedules).chain(jobs).chain(&self.records);
+        all.map(Bytes::len).sum()
+    }
 }
 
 /// A function that delivers a coordinator's message to a participant, on this broker or another.
@@ -176,13 +191,9 @@ impl TransactionCoordinatorShard {
     }
 
     fn write(&mut self, id: TransactionalId, record: Option<&Record>, io: &mut Io<Self>) {
-        let batch = match draft(&id, record) {
-            Ok(batch) => batch,
-            Err(error) => {
-                tracing::error!(%error, "failed to encode the state of a transaction");
-                let failed = engine::Input::Written { id, position: None };
-                return self.core.handle(steady(), failed, &mut self.effects);
-            }
+        let Some(batch) = draft(&id, record) else {
+            let failed = engine::Input::Written { id, position: None };
+            return self.core.handle(steady(), failed, &mut self.effects);
         };
         let decisions = record
             .and_then(Record::decision)
@@ -192,15 +203,8 @@ impl TransactionCoordinatorShard {
             });
         let generation = self.generation;
         let link = io.link(move |outcome| {
-            let position = match outcome {
-                Ok(Appended::Committed { end, .. }) => Some(Stamp { generation, end }),
-                Err(refused @ (AppendRefused::StorageFull | AppendRefused::Busy { .. })) => {
-                    tracing::warn!(%refused, "failed to write the state of a transaction");
-                    None
-                }
-                // The shard is closing or must be recovered. The next coordinator of this shard will read whatever was
-                // stored.
-                Ok(_) | Err(_) => return Some(engine::Input::Close),
+            let Ok(position) = position_of(outcome, generation) else {
+                return Some(engine::Input::Close);
             };
             if let Some(decisions) = decisions.as_ref().filter(|_| position.is_some()) {
                 decisions.increment(1);
@@ -209,6 +213,34 @@ impl TransactionCoordinatorShard {
             Some(engine::Input::Written { id, position })
         });
         io.send_to(&self.stream, stream::Request::append(batch, link));
+    }
+
+    fn remember(
+        &mut self,
+        writes: BTreeMap<Participant, Writes>,
+        done: impl FnOnce(CoordinatorReply) + Send + 'static,
+    ) -> Ticket {
+        let done = Box::new(done);
+        Ticket(self.calls.insert(PendingCall { done, writes }) as u64)
+    }
+}
+
+/// The outcome of a write is unknown, because the shard is closing or must be recovered. Its next coordinator will read
+/// whatever was stored.
+struct Unknown;
+
+/// The position of a record that was appended, or `None` if it is certainly not in the log.
+fn position_of(
+    outcome: Result<Appended, AppendRefused>,
+    generation: Generation,
+) -> Result<Option<Stamp>, Unknown> {
+    match outcome {
+        Ok(Appended::Committed { end, .. }) => Ok(Some(Stamp { generation, end })),
+        Err(refused @ (AppendRefused::StorageFull | AppendRefused::Busy { .. })) => {
+            tracing::warn!(%refused, "failed to write the state of a transaction");
+            Ok(None)
+        }
+        Ok(_) | Err(_) => Err(Unknown),
     }
 }
 
@@ -222,11 +254,7 @@ impl TransactionShard {
         done: impl FnOnce(CoordinatorReply) + Send + 'static,
     ) {
         self.with(|machine, io| {
-            let pending = PendingCall {
-                done: Box::new(done),
-                writes,
-            };
-            let ticket = Ticket(machine.calls.insert(pending) as u64);
+            let ticket = machine.remember(writes, done);
             machine.handle(Input::Request(engine::Input::Call { ticket, id, call }), io);
         });
     }
@@ -317,8 +345,11 @@ impl Transactions {
     }
 }
 
-fn draft(id: &TransactionalId, record: Option<&Record>) -> Result<Draft, RecoveryError> {
-    Ok(Draft::from_log(encode(id, record)?)?)
+fn draft(id: &TransactionalId, record: Option<&Record>) -> Option<Draft> {
+    let draft = encode(id, record).and_then(|batch| Ok(Draft::from_log(batch)?));
+    draft
+        .inspect_err(|error| tracing::error!(%error, "failed to encode the state of a transaction"))
+        .ok()
 }
 
 fn encode(id: &TransactionalId, record: Option<&Record>) -> Result<BytesMut, RecoveryError> {

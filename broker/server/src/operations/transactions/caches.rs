@@ -22,8 +22,9 @@ use super::participant::{NotDone, done, rejected};
 use super::{failure, meant_incarnation};
 use crate::errors::cache_refused;
 use crate::logs::cache::shard::CacheActor;
-use crate::logs::cache::{CacheSpec, Kind};
+use crate::logs::cache::{CacheHandle, CacheSpec, Kind};
 use crate::logs::transactions::Writes;
+use crate::logs::transactions::one_flush::LocalParticipant;
 use crate::operations::cache::{self, counters, shard_of_key};
 use crate::operations::client::Client;
 use crate::operations::permissions::check_cache;
@@ -158,13 +159,7 @@ pub(super) async fn control(
     control: Control,
 ) -> Result<Option<ParticipantAnswer>, NotDone> {
     let name = names.stream();
-    let record = shared.names.cache(names.tenant(), names.namespace(), name);
-    let handle = record
-        .await
-        .map(|it| shared.caches.handle(CacheSpec::of(&it, &shared.config)));
-    let Some(handle) =
-        handle.filter(|it| it.spec().incarnation == Incarnation(request.incarnation))
-    else {
+    let Some(handle) = find(shared, names, Incarnation(request.incarnation)).await else {
         return Ok(None);
     };
     let writes = request.caches.iter().map(|sent| decode(&sent));
@@ -183,6 +178,45 @@ pub(super) async fn control(
     Ok(Some(rejected(rejection)))
 }
 
+/// The cache's shard as a participant of a commit in one flush, if it is open here.
+pub(super) async fn local(
+    shared: &Arc<BrokerContext>,
+    names: &Names,
+    to: &Participant,
+    writes: &Writes,
+) -> Option<LocalParticipant> {
+    let handle = find(shared, names, to.incarnation).await?;
+    let admission = shared.caches.try_admit(&handle, to.shard)?;
+    let log = admission.actor.log()?;
+    let writes = writes.caches.iter().map(decode);
+    let mut writes = writes.collect::<Result<Vec<_>, _>>().ok()?;
+    // If the commit stops early, its `Begin` is sent again, and new counters would count twice against a quota.
+    let used = || (shared.quotas).of(&handle.spec().id.tenant, &shared.names.catalogue());
+    if new_counters(&admission.actor, &writes) > 0 && used().limits_counters() {
+        return None;
+    }
+    let shared = Arc::clone(shared);
+    let submit = Box::new(move |control| {
+        let (actor, writes) = (admission.actor(), std::mem::take(&mut writes));
+        if charge_counters(&shared, &handle.spec().id, actor, &writes).is_ok() {
+            actor.control(control, writes, Box::new(drop));
+        }
+        actor.has_begun(&control)
+    });
+    Some(LocalParticipant { log, submit })
+}
+
+/// The cache that a call is for, if it still has that incarnation.
+async fn find(
+    shared: &BrokerContext,
+    names: &Names,
+    incarnation: Incarnation,
+) -> Option<Arc<CacheHandle>> {
+    let record = (shared.names).cache(names.tenant(), names.namespace(), names.stream());
+    let spec = CacheSpec::of(&*record.await?, &shared.config);
+    Some(shared.caches.handle(spec)).filter(|it| it.spec().incarnation == incarnation)
+}
+
 /// Charges the counters that a `Begin`'s writes would create to the `counters` quotas.
 fn charge_counters(
     shared: &BrokerContext,
@@ -190,10 +224,7 @@ fn charge_counters(
     actor: &CacheActor,
     writes: &[TransactionWrite],
 ) -> Result<(), Rejection> {
-    let creates = |write: &&TransactionWrite| {
-        matches!(write.change, Change::Add { .. }) && !actor.has_counter(&write.key)
-    };
-    let created = writes.iter().filter(creates).count() as u64;
+    let created = new_counters(actor, writes);
     if created == 0 {
         return Ok(());
     }
@@ -203,6 +234,13 @@ fn charge_counters(
         kind: RejectionKind::WriteRefused,
         message: shared.exceeded(exceeded).message,
     })
+}
+
+fn new_counters(actor: &CacheActor, writes: &[TransactionWrite]) -> u64 {
+    let creates = |write: &&TransactionWrite| {
+        matches!(write.change, Change::Add { .. }) && !actor.has_counter(&write.key)
+    };
+    writes.iter().filter(creates).count() as u64
 }
 
 /// Passes a `Begin` or a marker to an open shard at once. The future only waits for the answer.

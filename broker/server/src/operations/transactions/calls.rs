@@ -9,8 +9,8 @@ use felix_model::transaction::{Outcome, WRITES_BYTES_MAX};
 use felix_wire::error::Failure;
 
 use super::abandoned::is_bound_to_connection;
-use super::coordinator;
 use super::costs::charge;
+use super::{coordinator, local};
 use crate::logs::stream::StreamSpec;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::transactions::Writes;
@@ -90,6 +90,8 @@ impl<D: FnOnce(Result<ThrottledReply, Failure>) + Send + 'static> Request for Su
             Ok(coordinator) => coordinator,
             Err(failure) => return done(Err(failure)),
         };
+        let shared = &to.client.shared;
+        let local = Box::pin(local::open(shared, actor, &id, &call, &writes)).await;
         let charged = match charge(to.client, &coordinator, actor, &id, &call, &writes) {
             Ok(charged) => charged,
             Err(failure) => return done(Err(failure)),
@@ -109,7 +111,8 @@ impl<D: FnOnce(Result<ThrottledReply, Failure>) + Send + 'static> Request for Su
             let transactions = Arc::clone(&to.client.transactions);
             (transactions, id.clone(), Arc::downgrade(&coordinator))
         });
-        coordinator.call(id, call, writes, move |mut answer| {
+        let local = local.filter(|_| charged.rejection.is_none());
+        let done = move |mut answer: CoordinatorReply| {
             // A call that ran out of time may have opened the transaction too.
             if let (Some((open, id, coordinator)), Ok(_) | Err(Refused::Busy), Some(number)) =
                 (opener, &answer.result, answer.stamp)
@@ -123,7 +126,13 @@ impl<D: FnOnce(Result<ThrottledReply, Failure>) + Send + 'static> Request for Su
                 answer,
                 throttle_ms: charged.throttle_ms,
             }));
-        });
+        };
+        match local {
+            Some(local) => {
+                coordinator.commit_locally(&shared.shards.store, local, id, call, writes, done);
+            }
+            None => coordinator.call(id, call, writes, done),
+        }
     }
 
     fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use felix_engine::CloseReason;
 use felix_engine::groups::{ControlRefused, GroupReply, GroupRequest, Item, Settle, Verb};
-use felix_engine::transactions::{Participant, ParticipantKind};
+use felix_engine::transactions::{Participant, ParticipantKind, Rejection};
 use felix_model::transaction::Control;
 use felix_model::{Offset, ShardIndex};
 use felix_wire::error::{Code, Failure};
@@ -15,6 +16,7 @@ use felix_wire::extension::transactions::{
 };
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::participant::{self, NotDone, done, rejected};
 use super::{jobs, meant_incarnation, schedules};
@@ -22,6 +24,7 @@ use crate::errors::{append_failure, closed};
 use crate::logs::groups::shard::GroupWrites;
 use crate::logs::stream::StreamHandle;
 use crate::logs::transactions::Writes;
+use crate::logs::transactions::one_flush::LocalParticipant;
 use crate::operations::client::Client;
 use crate::operations::groups::{self, check_durable};
 use crate::operations::permissions::check_group;
@@ -84,8 +87,53 @@ pub(super) async fn control(
     let Some(handle) = participant::stream(shared, names, request.incarnation).await else {
         return Ok(None);
     };
+    let mut sent = Writes {
+        claims: request.claims.iter().collect(),
+        ..Writes::default()
+    };
+    if let Some(additions) = additions {
+        sent.schedules = additions.schedules.iter().collect();
+        sent.jobs = additions.jobs.iter().flat_map(List::iter).collect();
+        sent.owner = additions.owner.as_ref().map(|it| it.as_str().into());
+    }
+    let shard = handle.index(request.shard)?;
+    Ok(Some(match decode(shared, &handle, shard, &sent).await? {
+        Ok(writes) => send(shared, &handle, shard, control, writes).await?,
+        Err(why) => rejected(why),
+    }))
+}
+
+/// The shard's groups as a participant of a commit in one flush, if they are open here and would take the writes.
+pub(super) async fn local(
+    shared: &BrokerContext,
+    names: &Names,
+    to: &Participant,
+    writes: &Writes,
+) -> Option<LocalParticipant> {
+    let handle = participant::stream(shared, names, to.incarnation.0).await?;
+    let admission = shared.shards.try_admit(&handle, to.shard)?;
+    let groups = admission.actor.groups()?;
+    // Give up if this has to wait, because it may wait for a shard that waits for an admission to end.
+    let decoding = timeout(Duration::ZERO, decode(shared, &handle, to.shard, writes));
+    let Ok(Ok(Ok(mut writes))) = decoding.await else {
+        return None;
+    };
+    let log = groups.own_log();
+    let submit = Box::new(move |control| {
+        let _admitted = &admission;
+        groups.control_now(control, std::mem::take(&mut writes))
+    });
+    Some(LocalParticipant { log, submit })
+}
+
+async fn decode(
+    shared: &BrokerContext,
+    handle: &Arc<StreamHandle>,
+    shard: ShardIndex,
+    sent: &Writes,
+) -> Result<Result<GroupWrites, Rejection>, NotDone> {
     let mut writes = GroupWrites::default();
-    for shard_claims in request.claims.iter() {
+    for shard_claims in &sent.claims {
         let items = shard_claims.claims.iter().map(|claim| Item {
             offset: Offset(claim.offset),
             attempts: claim.attempts,
@@ -96,24 +144,18 @@ pub(super) async fn control(
             .or_default()
             .extend(items);
     }
-    let shard = handle.index(request.shard)?;
-    if let Some(additions) = additions {
-        let spec = handle.spec();
-        let owner = additions.owner.as_ref().map(|owner| owner.as_str());
-        let scheduled = additions.schedules.iter();
-        let scheduled = scheduled.map(|it| schedules::decode(&spec, owner, &it));
-        writes.schedules = scheduled.collect::<Result<_, _>>()?;
-        if let Some(sent) = &additions.jobs {
-            let owner = owner.unwrap_or_default().into();
-            match Box::pin(jobs::prepare(shared, &handle, shard, &owner, sent)).await? {
-                Ok(jobs) => writes.jobs = jobs,
-                Err(why) => return Ok(Some(rejected(why))),
-            }
+    let (spec, owner) = (handle.spec(), sent.owner.as_deref());
+    let scheduled = sent.schedules.iter();
+    let scheduled = scheduled.map(|it| schedules::decode(&spec, owner, it));
+    writes.schedules = scheduled.collect::<Result<_, _>>()?;
+    if !sent.jobs.is_empty() {
+        let owner = owner.unwrap_or_default().into();
+        match Box::pin(jobs::prepare(shared, handle, shard, &owner, &sent.jobs)).await? {
+            Ok(jobs) => writes.jobs = jobs,
+            Err(why) => return Ok(Err(why)),
         }
     }
-    send(shared, &handle, shard, control, writes)
-        .await
-        .map(Some)
+    Ok(Ok(writes))
 }
 
 /// Passes a `Begin` or a marker to a shard's groups.

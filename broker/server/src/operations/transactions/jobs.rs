@@ -108,7 +108,7 @@ pub(super) async fn prepare(
     handle: &Arc<StreamHandle>,
     shard: ShardIndex,
     owner: &Arc<str>,
-    jobs: &List<JobWrite>,
+    jobs: &[JobWrite],
 ) -> Result<Result<Vec<engine::JobWrite>, Rejection>, NotDone> {
     let rejection = |message| Rejection {
         kind: RejectionKind::WriteRefused,
@@ -117,7 +117,7 @@ pub(super) async fn prepare(
     let spec = handle.spec();
     let actor = shared.shards.open(handle, shard).await?;
     let mut writes = Vec::with_capacity(jobs.len());
-    for sent in jobs.iter() {
+    for sent in jobs.iter().cloned() {
         let kind = sent.kind;
         if kind == JobWrite::ADD
             && let Err(Failure { message, .. }) = actor.check_queue_size(&spec)

@@ -11,6 +11,7 @@ pub(crate) mod dispatch;
 pub(crate) mod hanging;
 mod jobs;
 pub(crate) mod listings;
+mod local;
 pub(crate) mod participant;
 pub(crate) mod pinning;
 pub(crate) mod producers;

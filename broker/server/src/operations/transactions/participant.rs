@@ -216,8 +216,11 @@ async fn known(
 ) -> Result<ParticipantAnswer, NotDone> {
     let number = request.number.clone().into();
     let coordinator = open_coordinator(shared, request.shard).await?;
-    let id = coordinator.read(|core| owner(core, number)).await?;
-    Ok(id.map_or_else(not_found, |_| done()))
+    let may_be_known = |core: &Coordinator| core.has_steps() || owner(core, number).is_some();
+    Ok(match coordinator.read(may_be_known).await? {
+        true => done(),
+        false => not_found(),
+    })
 }
 
 /// Starts to abort a transaction, unless it is decided. The caller learns the outcome from the marker.

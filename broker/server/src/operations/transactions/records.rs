@@ -12,15 +12,18 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::RawError;
 use felix_wire::extension::requests::List;
 use felix_wire::extension::transactions::{ParticipantAnswer, StreamWrite};
+use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
-use super::participant::{NotDone, done, invalid, rejected};
+use super::participant::{self, NotDone, done, invalid, rejected};
 use crate::clock::now;
 use crate::errors::append_failure;
 use crate::logs::registry::spec::Spec;
 use crate::logs::stream::shard::{Reply, StreamActor};
 use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::logs::transactions::Writes;
+use crate::logs::transactions::one_flush::LocalParticipant;
+use crate::metrics::Metrics;
 use crate::operations::client::{Client, StreamName};
 use crate::operations::kafka::append::validate;
 use crate::operations::kafka::shards::failure;
@@ -98,14 +101,7 @@ pub(super) async fn prepare(
     begin: Control,
     batch: &Bytes,
 ) -> Result<ParticipantAnswer, NotDone> {
-    let Step::Begin { id, .. } = begin.step else {
-        return Err(invalid("only a `Begin` can carry records").into());
-    };
-    let writer = Writer {
-        producer: begin.producer,
-        id,
-        number: Some(begin.number),
-    };
+    let writer = writer_of(begin).ok_or_else(|| invalid("only a `Begin` can carry records"))?;
     let spec = handle.spec();
     let reject = |kind, why: Failure| {
         let message = format!("shard {shard} of `{}`: {}", spec.id.stream, why.message);
@@ -134,10 +130,7 @@ pub(super) async fn prepare(
     let (begun, appended) = (begun.await, appended.await);
     match begun.and(appended) {
         Ok(appended) => {
-            if let Appended::Committed { .. } = appended {
-                shared.metrics.published_messages.increment(cost.records);
-                shared.metrics.published_bytes.increment(cost.bytes);
-            }
+            count(&shared.metrics, cost, appended);
             Ok(done())
         }
         // As a conflict, it costs a worker's job no attempt.
@@ -145,6 +138,56 @@ pub(super) async fn prepare(
             reject(RejectionKind::Conflict, append_failure(why))
         }
         Err(why) => Err(leadership.explain(append_failure(why)).into()),
+    }
+}
+
+/// The stream's shard as a participant of a commit in one flush, if it is open here and would take the records.
+pub(super) async fn local(
+    shared: &BrokerContext,
+    names: &Names,
+    to: &Participant,
+    writes: &Writes,
+) -> Option<LocalParticipant> {
+    let handle = participant::stream(shared, names, to.incarnation.0).await?;
+    let admission = shared.shards.try_admit(&handle, to.shard)?;
+    let log = admission.actor.log()?;
+    let (spec, batch) = (handle.spec(), writes.records.as_ref()?);
+    admission.actor.check_queue_size(&spec).ok()?;
+    let mut records = Some(validate(batch, &spec).ok()?.draft);
+    let (metrics, cost) = (Arc::clone(&shared.metrics), cost(batch));
+    let submit = Box::new(move |control| {
+        let actor = admission.actor();
+        if let Ok(batch) = Draft::from_control(&control, now()) {
+            actor.append_now(batch, Box::new(|_, _| {}));
+        }
+        let Some((records, writer)) = records.take().zip(writer_of(control)) else {
+            return true;
+        };
+        let metrics = Arc::clone(&metrics);
+        let done = move |outcome: Result<_, _>, _| _ = outcome.map(|it| count(&metrics, cost, it));
+        // The shard takes the records only if it has taken their `Begin`.
+        let end = actor.append_now(records.in_transaction(writer), Box::new(done));
+        end.is_some()
+    });
+    Some(LocalParticipant { log, submit })
+}
+
+/// The writer of the records that come with a `Begin`. `None` for a marker.
+fn writer_of(begin: Control) -> Option<Writer> {
+    let Step::Begin { id, .. } = begin.step else {
+        return None;
+    };
+    Some(Writer {
+        producer: begin.producer,
+        id,
+        number: Some(begin.number),
+    })
+}
+
+fn count(metrics: &Metrics, cost: Cost, appended: Appended) {
+    if let Appended::Committed { .. } = appended {
+        metrics.published_messages.increment(cost.records);
+        metrics.published_bytes.increment(cost.bytes);
     }
 }
 

@@ -60,7 +60,7 @@ impl Groups {
             (job.id.as_ref()).is_some_and(|id| queue.is_busy(id) || self.is_being_freed(id))
                 || job.key.as_ref().is_some_and(|it| queue.intents.has_key(it))
         };
-        self.core.committed() < queue.tracked_at
+        self.core.committed() < queue.adds_wait_for
             || queue.appending_senders.contains(&add.sender)
             || self.schedules.has_immediate_before(add.arrived_at)
             || add.jobs.iter().any(is_contested)

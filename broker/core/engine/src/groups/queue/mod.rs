@@ -44,8 +44,9 @@ pub(super) struct Queue {
     settings: Option<QueueSettings>,
     has_new_settings: bool,
     is_forgetting_held: bool,
-    /// No job is appended until the group log is committed up to here. Recovery would otherwise not look for it.
-    tracked_at: u64,
+    /// No job is appended until the group log is committed up to here. Recovery would otherwise not look for it, or
+    /// find its id taken.
+    pub(super) adds_wait_for: u64,
     /// The table has every job of the stream below this offset, though perhaps only in memory.
     indexed: u64,
     /// The offsets of the jobs whose ids are not in the group log yet.
@@ -210,7 +211,7 @@ impl Groups {
             group.share_if_unused(core);
             group.configure(core, &Change::Tracked);
         }
-        self.core.queue.tracked_at = self.core.group_log.end();
+        self.core.queue.adds_wait_for = self.core.group_log.end();
         self.core.plan_upkeep();
         Ok(())
     }
