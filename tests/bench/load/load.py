@@ -157,6 +157,25 @@ async def celery():
             finished.acquire()
 
 
+async def transaction():
+    """Publishes a record, puts a key and adds to a counter, one transaction at a time."""
+    with felix.connect() as client, timed(FEW):
+        for number in range(FEW):
+            with client.transaction() as txn:
+                txn.publish(STREAM, PAYLOAD)
+                txn.put(PLAN["cache"], f"order-{number}", PAYLOAD)
+                txn.add(PLAN["cache"], "orders")
+
+
+async def multi():
+    import redis
+
+    with redis.Redis(port=PLAN["redis"]) as client, timed(FEW):
+        for number in range(FEW):
+            with client.pipeline() as txn:
+                txn.xadd(STREAM, {"order": PAYLOAD}).set(f"order-{number}", PAYLOAD).incr("orders").execute()
+
+
 async def old_publish():
     with felix.Client(PLAN["brokers"], **OLD) as client, timed(FEW):
         for _ in range(FEW):
