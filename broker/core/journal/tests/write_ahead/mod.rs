@@ -78,11 +78,14 @@ impl OpenLog {
     }
 }
 
-/// Begins a chain as soon as the logs are idle. `None` if one of them holds no ticket, or the files are not ready.
+/// Returns `None` if a log is still busy or holds no ticket, or if the files are not ready.
 fn chain<'a>(journal: &'a Journal, logs: &[OpenLog]) -> Option<Chain<'a>> {
-    (0..1000).find_map(|_| {
-        std::thread::yield_now();
-        journal.chain(logs.iter().map(|log| &log.handle))
+    (0..10).find_map(|_| {
+        let chain = journal.chain(logs.iter().map(|log| &log.handle));
+        if chain.is_none() {
+            std::thread::yield_now();
+        }
+        chain
     })
 }
 
